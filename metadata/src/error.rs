@@ -38,8 +38,8 @@ pub enum ProposeError {
 /// The log is complete, but too few of its drives are present to acknowledge a write. The node is read-only.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "metadata is read-only: writes need {copies} drives of the operation log and too few are present; \
-     see `cairn status`. Missing drives: {}",
+    "metadata is read-only: too few drives of the operation log accept writes ({copies} needed); \
+     see `cairn status`. Missing or failed drives: {}",
     list(missing)
 )]
 pub struct NoWriteQuorum {

@@ -170,8 +170,8 @@ impl FaultRecord {
             let errors = errors.get(&dir.identity().drive).copied().unwrap_or_default();
             condition::decide(Evidence { errors, can_be_dropped, ..Evidence::default() }) == DriveCondition::Failed
         };
-        let remaining =
-            dirs.iter().filter(|dir| dir.identity().class == DriveClass::Data && !is_failed(dir, true)).count();
+        let remains = |dir: &DriveDir| dir.unwritable().is_none() && !is_failed(dir, true);
+        let remaining = dirs.iter().filter(|dir| dir.identity().class == DriveClass::Data && remains(dir)).count();
         for dir in dirs {
             let identity = dir.identity();
             if is_failed(dir, identity.class == DriveClass::Metadata || 2 * remaining >= data_drives) {
@@ -249,7 +249,8 @@ impl FaultRecord {
     pub(crate) async fn store_on(&self, drive: Arc<Drive>) {
         let id = drive.drive();
         let copy = self.current().open.get(&id).map(|open| open.copy.clone());
-        let Some(copy) = copy.filter(|_| !drive.is_detached() && !drive.is_hung()) else { return };
+        let can_store = !drive.is_detached() && !drive.is_hung() && drive.dir().unwritable().is_none();
+        let Some(copy) = copy.filter(|_| can_store) else { return };
         let storing = async {
             let mut copy = copy.lock_owned().await;
             if copy.sequence == self.current().sequence || copy.consecutive_failures >= STORE_FAILURES_MAX {

@@ -338,11 +338,14 @@ impl LogOpening<'_> {
     ) -> Result<(OpLog, Recovered, Option<LogIndex>), StoreError> {
         let Self { env, locked, member, log_end, is_halted } = self;
         // A new log begins on the data drives. Only `LogDrives` moves it to metadata drives, or back.
-        let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
+        let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.writable_dirs() };
         let mut directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
         // Drives that were dropped for repeated write failures leave the log now, but only if no drive is missing. Otherwise the
-        // log may need them for its write quorum or for the witness's vote, and `LogDrives` removes them later.
-        if locked.dirs().len() >= usize::from(locked.total()) && directives.declared_lost.is_empty() {
+        // log may need them for its write quorum or for the witness's vote, and `LogDrives` removes them later. If no other drive
+        // is left, they stay, and the log is read-only.
+        let has_all_drives = locked.dirs().len() >= usize::from(locked.total());
+        let does_drive_remain = locked.dirs().iter().any(|dir| dir.dropped().is_none());
+        if has_all_drives && does_drive_remain && directives.declared_lost.is_empty() {
             let dropped = locked.dirs().iter().filter(|dir| dir.dropped().is_some());
             directives.replaced.extend(dropped.map(|dir| dir.identity().drive));
         }
@@ -359,6 +362,7 @@ impl LogOpening<'_> {
             idle,
             acknowledged_min: GroupNumber(acknowledged_min),
             read_only: accepts_loss || is_halted,
+            unwritable: dirs.iter().filter_map(|dir| Some((dir.identity().drive, dir.unwritable()?.clone()))).collect(),
             initialized: member.bootstrapped,
             witness: locked.witness().map(|witness| witness.clone() as Arc<dyn Witness>),
             bypasses_witness: member.standalone && matches!(member.start_mode, StartMode::Restart),

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::Mutex;
 use cairn_core::ring::RingDrive;
 use cairn_core::{DriveId, Drives, Geometry, LogIndex, NodeId, Ring};
@@ -195,14 +196,20 @@ impl Layout {
         self.profiles.get(&profile).map_or(self.standard, |row| row.geometry)
     }
 
-    /// If a standalone server has too few active drives for the tolerance of `requested`, returns a geometry with one full copy
-    /// on each drive. That is the exception to invariant 9. A drive that is merely full or failing still counts as active.
-    pub fn plain_copies(&self, client: &Client, requested: Geometry) -> Option<Geometry> {
-        let active = self.active.drives.len();
-        if !(1..=requested.tolerance()).contains(&active) || !client.allows_plain_copies() {
+    /// If a standalone server has too few working drives for the tolerance of `requested`, returns a geometry with one full copy
+    /// on each. That is the exception to invariant 9. An active drive that is merely full or hangs counts as working.
+    pub fn plain_copies(&self, client: &Client, drives: &Drives, requested: Geometry) -> Option<Geometry> {
+        if !client.allows_plain_copies() {
             return None;
         }
-        Geometry::new(1, active as u8 - 1).ok()
+        let has_failed = |fault: Fault| !matches!(fault.kind, FaultKind::Full | FaultKind::Hung);
+        // A drive that has just been added is registered shortly before its store appears.
+        let works = |drive: &&DriveId| !drives.get(**drive).is_ok_and(|store| store.writable().is_err_and(has_failed));
+        let working = self.active.drives.keys().filter(works).take(requested.tolerance() + 1).count();
+        if !(1..=requested.tolerance()).contains(&working) {
+            return None;
+        }
+        Geometry::new(1, working as u8 - 1).ok()
     }
 
     /// The ring of all active drives.

@@ -267,7 +267,7 @@ fn run_stream(stripes: u64, lost: &[u64]) {
     let mut drives = topology(&(0..DRIVES).map(|number| (number, state(number))).collect::<Vec<_>>());
     let ledger = DriveLedgerRow { chunks: 1, ..DriveLedgerRow::default() };
     drives.0.extend(lost.iter().map(|&drive| (DriveLedgerRow::key(&DriveId(drive)), ledger.encode())));
-    let (all, situation) = (ring(0..DRIVES), Situation::read(&drives, |_| true, [].into()).unwrap());
+    let (all, situation) = (ring(0..DRIVES), Situation::read(&drives, |_| true, [].into(), &[].into()).unwrap());
     let mut placements: Vec<Bytes> = (0..100_000).map(|counter| GeneratedStripe::new(&all, counter).value).collect();
     placements.push(GeneratedStripe::new(&ring((0..DRIVES).filter(|drive| !lost.contains(drive))), 0).value);
     let mut rows = Repeating { placements, is_rebuilt: vec![false; stripes as usize], rows_read: Cell::new(0) };

@@ -164,7 +164,8 @@ impl<'a> ScanState<'a> {
         input: &ScanInput<'a>,
     ) -> Result<Self, RowError> {
         let numbers = DriveNumbers::new(&states);
-        let draining = states.iter().filter(|(_, row)| row.state == DriveState::Draining).map(|(id, _)| *id).collect();
+        let mut draining = probe::to_evacuate(input.drives, input.config);
+        draining.extend(states.iter().filter(|(_, row)| row.state == DriveState::Draining).map(|(id, _)| *id));
         let ScanInput { rebalances, damaged, now, .. } = *input;
         Ok(Self { states, numbers, draining, layout: Layout::read(rows)?, rebalances, damaged, now, backup: None })
     }

@@ -37,6 +37,7 @@ use crate::lease;
 use crate::plan::relocation::StripeMove;
 use crate::scan::PAGE;
 use crate::scan::damage::chunk_at;
+use crate::scan::probe::to_evacuate;
 use crate::status::jobs::{Amount, RepairJobKind};
 use crate::throttle::precedence::Precedence;
 
@@ -211,10 +212,12 @@ impl RepairStream {
     fn situation(&self, view: &View, settings: &Settings, mover: &Mover) -> Result<Situation, RowError> {
         let RepairDeps { drives, status, .. } = &self.deps;
         let accepts_writes = |drive| drives.get(drive).is_ok_and(|it| it.writable().is_ok());
-        let mut situation = Situation::read(view, accepts_writes, drives.detached())?;
+        let unavailable = status.unavailable();
+        let mut to_evacuate = to_evacuate(drives, &self.config);
+        to_evacuate.retain(|drive| !unavailable.is_unresponsive(*drive));
+        let mut situation = Situation::read(view, accepts_writes, drives.detached(), &to_evacuate)?;
         situation.attached =
             situation.lost.iter().copied().filter(|&drive| crate::is_attached(drives, drive)).collect();
-        let unavailable = status.unavailable();
         situation.unresponsive =
             situation.states.keys().copied().filter(|&it| unavailable.is_unresponsive(it)).collect();
         // Do not rebalance while a drive is unresponsive: it will soon return or be declared lost. Nor during a recovery: nodes

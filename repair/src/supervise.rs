@@ -71,9 +71,8 @@ pub enum HoldReason {
     Disabled,
     /// More drives of a single machine are unreadable or still being rebuilt than a stripe tolerates.
     TooManyDrives { drives: usize, tolerated: usize },
-    /// Repair may still need chunks from the read-only drives, and would not read those drives once they are lost. The value is
-    /// the first such drive.
-    StillNeeded(DriveId),
+    /// Data may need the read-only drives, so they are evacuated before they are declared lost.
+    StillNeeded,
     /// More failure domains are down at once than a stripe tolerates.
     TooManyFailures {
         nodes: Vec<NodeId>,
@@ -100,9 +99,9 @@ impl fmt::Display for HoldReason {
                 "{drives} drives have failed, but data tolerates the loss of only {tolerated}. No drive is declared \
                  lost until some of them return: check their cables and mounts, and follow the advice of `cairn doctor`"
             ),
-            Self::StillNeeded(first) => write!(f,
-                "drives that accept no writes are not declared lost, because some data may be readable only with \
-                 them: add drives, and move the data, beginning with `cairn drive drain {first}`",
+            Self::StillNeeded => f.write_str(
+                "drives that accept no writes are not declared lost until their data is copied, because some of it may be \
+                 readable only with them",
             ),
             Self::TooManyFailures { nodes, domains, tolerated } => {
                 let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
@@ -140,7 +139,7 @@ pub struct ClusterState<'a> {
     pub drives: &'a BTreeMap<DriveId, DriveRow>,
     /// Unreadable drives on live nodes.
     pub failing: &'a BTreeSet<DriveId>,
-    /// Drives that are readable but accept no writes.
+    /// Drives that are readable and have chunks, but accept no writes.
     pub read_only: &'a BTreeSet<DriveId>,
     /// The drives in `failing` or `read_only` that have not worked for longer than the grace period.
     pub failed: &'a BTreeSet<DriveId>,
@@ -179,7 +178,9 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
             dead.push(DriveStateChange { drive, from: row.state, to: DriveState::Lost });
         }
     }
-    let Some(first) = dead.first().map(|change| change.drive) else { return decision };
+    if dead.is_empty() {
+        return decision;
+    }
     // Do not declare read-only drives lost if they and the other failed drives together exceed the margin. The other failures are
     // counted here because the scan's margin may miss them: a dead drive still lists its chunks from memory.
     let drives = cluster.failing.len() + cluster.rebuilding;
@@ -205,7 +206,7 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
     } else if is_one_machine && drives > tolerated {
         decision.hold_reason = Some(HoldReason::TooManyDrives { drives, tolerated });
     } else if dead.is_empty() {
-        decision.hold_reason = Some(HoldReason::StillNeeded(first));
+        decision.hold_reason = Some(HoldReason::StillNeeded);
     } else if domains > tolerated {
         decision.hold_reason =
             Some(HoldReason::TooManyFailures { nodes: down.into_iter().collect(), domains, tolerated });
@@ -328,12 +329,15 @@ impl Supervisor {
         let suspect_all = self.deps.liveness.is_none() && failing.any();
         let unavailable = self.deps.status.unavailable();
         let is_suspect = |drive: DriveId| suspect_all || unavailable.is_unresponsive(drive);
-        let unreadable = failing.unreadable();
+        let (unreadable, read_only) = (failing.unreadable(), failing.read_only().clone());
         failing
             .probe((&self.deps.drives, &is_suspect), &rows, &liveness, routes, times, self.deps.clock.elapsed())
             .await;
-        if failing.unreadable().difference(&unreadable).any(|drive| !unavailable.is_unresponsive(*drive)) {
-            // A drive has become unreadable, but the status still counts its chunks as intact, so scan again.
+        // Scan again if a drive has become unreadable, because the status still counts its chunks as intact. The scan also begins
+        // the evacuation of a drive that has become read-only.
+        let has_become_unreadable =
+            failing.unreadable().difference(&unreadable).any(|it| !unavailable.is_unresponsive(*it));
+        if has_become_unreadable || !failing.read_only().is_subset(&read_only) {
             self.wake.notify_one();
         }
         let (_, decision) = self.decide_from_rows(&view, observed, failing, started)?;
@@ -420,12 +424,19 @@ impl Supervisor {
         {
             margin = usize::MAX;
         }
+        // No data needs a read-only drive that has been evacuated. It is declared lost after the grace period, whatever the margin.
+        let mut read_only = BTreeSet::new();
+        for drive in failing.read_only() {
+            if DriveLedgerRow::get(rows, drive)?.is_some_and(|ledger| ledger.chunks > 0) {
+                read_only.insert(*drive);
+            }
+        }
         let cluster = ClusterState {
             liveness: &liveness,
             zones: &zones,
             drives: &drives,
             failing: &(&failing.unreadable() - &evacuated),
-            read_only: failing.read_only(),
+            read_only: &read_only,
             failed: &(&failed | &evacuated),
             recovered: failing.recovered(),
             standard,

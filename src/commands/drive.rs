@@ -53,14 +53,16 @@ pub enum DriveCommand {
         #[command(flatten)]
         connection: ConnectionArgs,
     },
-    /// Replace a failed drive and rebuild its data
+    /// Replace a drive that has failed or has errors
     ///
-    /// Send this command to the node that has the new disk, or name that node with --node. The old drive is declared lost, unless it is already.
+    /// Send this command to the node that has the new disk, or name that node with --node. If the old drive
+    /// still works, or has the only copy of some data, it is drained, and must stay attached meanwhile. Otherwise it is declared lost,
+    /// and its data is rebuilt.
     #[command(
         after_help = "Examples:\n  cairn drive replace disk-3 /srv/disk-7 --dir /var/lib/cairn\n  cairn drive replace disk-a /srv/disk-c --node 10.0.0.1:7000    # a cluster node"
     )]
     Replace {
-        /// The failed drive: its path (NODE:PATH in a cluster), a unique suffix of the path, or its id
+        /// The old drive: its path (NODE:PATH in a cluster), a unique suffix of the path, or its id
         old: String,
         /// An existing, empty directory on the new disk
         new: PathBuf,
@@ -222,12 +224,11 @@ async fn add(
 
 fn render_added(added: &AddedDrive) -> String {
     let mut text = Text::default();
-    let replaced =
-        added.replaced.as_ref().map_or_else(String::new, |old| format!(" and replaces {old}, which is lost"));
+    let replaced = added.replaced.as_ref().map_or_else(String::new, |old| format!(" and replaces {old}"));
     text.line(format!("{} is drive {}{replaced}", added.label, added.drive));
     if added.replaced.is_some() {
         text.line(super::pasteable::with_connection(
-            "  Missing data is rebuilt in the background: `cairn status` shows the progress",
+            "  The data is copied or rebuilt in the background: `cairn status` shows the progress",
         ));
     }
     for note in &added.notes {

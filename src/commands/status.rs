@@ -217,6 +217,7 @@ fn redundancy(status: &ClusterStatus) -> String {
         Some(..0) if status.verdict().depends_on_backup() => {
             "is read from the backup where the drives lack it".to_owned()
         }
+        Some(..0) if status.verdict().level <= SafetyLevel::AtRisk => "some data is only on failing disks".to_owned(),
         Some(..0) => "some data may be unreadable until its drives return".to_owned(),
         Some(_) if !status.has_chunks() && status.stored.versions == 0 => "nothing is stored yet".to_owned(),
         Some(_) if !status.has_chunks() && status.stored.bytes_in_metadata == 0 => {

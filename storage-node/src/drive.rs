@@ -131,11 +131,13 @@ impl Drive {
             open_files_max: options.open_segments_max,
             index_file: Some(IndexFileOptions::default()),
             filesystem: reconcile::probe_file_system(&dir),
+            unwritable: dir.unwritable().cloned(),
             ..Options::new(CHUNK_JOURNAL_OWNER, clock, entropy)
         };
         let headroom_bytes = journal_options.reserve_bytes;
         // An on-disk index needs free space even for deletes, so use memory if the disk is nearly full.
-        let index = if space.available_bytes < headroom_bytes / 2 { IndexKind::Memory } else { options.index };
+        let can_store_index = dir.unwritable().is_none() && space.available_bytes >= headroom_bytes / 2;
+        let index = if can_store_index { options.index } else { IndexKind::Memory };
         let Reconciled { journal, index, chunks, live_bytes, report } =
             reconcile::open(&dir, index, &journal_options, progress)?;
         let journal = JournalHandle::start(journal, options.writer_mode, &format!("drive-{id}"), options.queue_bytes)
@@ -251,6 +253,9 @@ impl Drive {
     }
 
     pub(crate) async fn store_scrub_position(&self, position: ScrubProgress) -> Result<(), ChunkError> {
+        if self.inner.dir.unwritable().is_some() {
+            return Ok(());
+        }
         let stored = self.inner.run_blocking(move |inner| Ok(position.store(&inner.dir))).await?;
         stored.map_err(|error| self.inner.unavailable(error.to_string()))
     }
@@ -302,8 +307,10 @@ impl Drive {
         let closed = self.inner.journal.close().await;
         self.check_dir().await;
         match closed {
-            // A detached drive has reported its failure already.
-            Err(error) if !self.is_detached() => Err(self.inner.write_error(&error)),
+            // A detached or unwritable drive has reported its failure already.
+            Err(error) if !self.is_detached() && self.inner.dir.unwritable().is_none() => {
+                Err(self.inner.write_error(&error))
+            }
             _ => Ok(()),
         }
     }

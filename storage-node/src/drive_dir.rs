@@ -24,16 +24,17 @@ use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, NodeId};
 use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
-use cairn_journal::files::{File, FileSystem, is_housekeeping};
+use cairn_journal::files::{File, FileSystem, is_housekeeping, is_read_only};
 
 use crate::capacity::{DRIVE_BYTES_MIN, FREE_BYTES_MIN};
-use crate::drive_files::DriveFiles;
+use crate::drive_files::{DriveFiles, open_as_allowed};
 use crate::error_counter::ErrorCounter;
 use crate::generation_dirs::{self, GenerationDirs, LOG, RUNS};
 use crate::identity::{
     DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, DriveClass, DriveIdentity, Formation, InvalidIdentity,
 };
 use crate::member_record::{InvalidMemberRecord, MemberRecord};
+use crate::write_probe;
 
 pub(crate) const IDENTITY: &str = "drive.json";
 pub(crate) const MEMBER: &str = "member.json";
@@ -129,6 +130,12 @@ pub enum DirError {
         path = path.display()
     )]
     TooSmall { path: PathBuf, total_mib: u64, free_mib: u64 },
+    #[error(
+        "the filesystem of {path} is mounted with {option}, which hides its latest writes. Unmount it, and mount it with `-o ro`. If \
+         that fails, copy the whole device to a new disk with `ddrescue`, and mount the copy",
+        path = path.display()
+    )]
+    JournalSkipped { path: PathBuf, option: String },
     #[error("{} is in use by another process", .0.display())]
     Locked(PathBuf),
     #[error("{} does not exist; check that the disk is mounted", .0.display())]
@@ -276,11 +283,12 @@ impl DriveDir {
         let root = files.open_dir(path).map_err(|error| io("open the directory", path, error))?;
         let lock = lock(&*root, path)?;
         Self::inspect(&*root, path)?.require_formattable(path)?;
-        let dir = Self::locked(files, root, path, identity, lock)?;
+        let dir = Self::locked(files, root, path, identity, lock, None)?;
         write_atomically(&*dir.files, path, IDENTITY, identity.encode())?;
         Ok(dir)
     }
 
+    /// Also opens a drive whose disk accepts no writes; see [`Self::unwritable`].
     pub fn open(files: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         // As in `format`, write nothing until the directory is known to be a drive.
         expect_drive(Self::inspect(&*files, path)?, path)?;
@@ -291,7 +299,14 @@ impl DriveDir {
             tracing::warn!(drive = %identity.drive, path = %path.display(), names = list(&unknown),
                 "ignoring unknown files in the drive directory");
         }
-        Self::locked(files, root, path, identity, lock)
+        let unwritable = write_probe::probe(&*root, path).err();
+        if let Some(reason) = &unwritable {
+            if let Some(option) = write_probe::option_that_skips_the_journal(path) {
+                return Err(DirError::JournalSkipped { path: path.to_owned(), option });
+            }
+            tracing::error!(drive = %identity.drive, path = %path.display(), %reason, "a drive accepts no writes");
+        }
+        Self::locked(files, root, path, identity, lock, unwritable)
     }
 
     fn locked(
@@ -300,11 +315,14 @@ impl DriveDir {
         path: &Path,
         identity: DriveIdentity,
         lock: Arc<dyn File>,
+        unwritable: Option<Fault>,
     ) -> Result<Self, DirError> {
-        let drive_files = DriveFiles::new(by_path, root, path, identity.drive, &lock)
+        let drive_files = DriveFiles::new(by_path, root, path, identity.drive, &lock, unwritable)
             .map_err(|error| io("list the directory", path, error))?;
         let files: Arc<dyn FileSystem> = drive_files.clone();
-        create_subdirs(&*files, path, identity.class)?;
+        if drive_files.unwritable.is_none() {
+            create_subdirs(&*files, path, identity.class)?;
+        }
         Ok(Self {
             reserve: load_reserve(&files, path)?,
             drive_files,
@@ -332,8 +350,20 @@ impl DriveDir {
         self.dropped.get_or_init(|| reason);
     }
 
+    /// Why the drive is no longer written to, if it is not. That includes an unwritable drive.
     pub fn dropped(&self) -> Option<&Fault> {
-        self.dropped.get()
+        self.unwritable().or(self.dropped.get())
+    }
+
+    /// The error, if the disk accepted no write when the directory was opened. Its chunks, log and runs can be read, but every
+    /// change fails until the directory is opened again.
+    pub fn unwritable(&self) -> Option<&Fault> {
+        self.drive_files.unwritable.as_ref()
+    }
+
+    /// Whether an unwritable drive would be writable if it were opened again. Blocks.
+    pub fn has_become_writable(&self) -> bool {
+        self.unwritable().is_some() && self.drive_files.probe_writes().is_ok()
     }
 
     /// This drive's copy of its node's fault record. Returns `None` if there is none, and an empty vector if it exceeds
@@ -429,6 +459,9 @@ impl DriveDir {
     /// Selects a generation and creates its directories. It is selected even if that fails, so that no other log is read.
     pub fn use_generation(&self, generation: u64) -> Result<(), DirError> {
         self.generation.store(generation, Ordering::Release);
+        if self.unwritable().is_some() {
+            return Ok(());
+        }
         let dirs = self.generations();
         dirs.create(generation).map_err(|error| io("create the directory", &dirs.root(generation), error))
     }
@@ -551,7 +584,9 @@ fn expect_drive(found: DirState, path: &Path) -> Result<(DriveIdentity, Vec<Stri
 fn lock(files: &dyn FileSystem, path: &Path) -> Result<Arc<dyn File>, DirError> {
     let name = path.join(LOCK);
     let file = match files.create(&name) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => files.open(&name),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists || is_read_only(&error) => {
+            open_as_allowed(files, &name)
+        }
         other => other,
     };
     let file = file.map_err(|e| io("open the lock", &name, e))?;
@@ -590,7 +625,7 @@ fn create_subdirs(files: &dyn FileSystem, path: &Path, class: DriveClass) -> Res
 /// Returns `None` if the file is longer than `bytes_max`.
 fn read_small(files: &dyn FileSystem, path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, DirError> {
     let read = || -> io::Result<Option<Vec<u8>>> {
-        let file = files.open(path)?;
+        let file = files.open_read_only(path)?;
         let length = file.len()?;
         if length > bytes_max {
             return Ok(None);

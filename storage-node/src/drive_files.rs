@@ -8,6 +8,8 @@
 //! each second: does it name the directories,     --no---> detached until the next start: syncs and changes of names fail,
 //!              and the next files in turn?                reads continue so that repair can copy the data out
 //! ```
+//!
+//! If the disk accepted no write when the drive was opened, the drive is **unwritable**: every change fails without reaching the disk.
 
 mod file;
 mod write_counter;
@@ -20,10 +22,11 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use cairn_core::DriveId;
 use cairn_core::chunk_store::REPLACED_MARKER;
+use cairn_core::fault::Fault;
 use cairn_core::lock::Mutex;
 use cairn_journal::files::reserve::RESERVE_FILE;
 use cairn_journal::files::{
-    Allocation, DelayPoint, Detached, DirEntry, File, FileIdentity, FileSystem, SimulatedDelay, Space,
+    Allocation, DelayPoint, Detached, DirEntry, File, FileIdentity, FileSystem, SimulatedDelay, Space, is_read_only,
 };
 
 use self::file::DriveFile;
@@ -31,6 +34,7 @@ use self::write_counter::WriteCounter;
 use crate::drive_dir::{CACHE, DirState, DriveDir, IDENTITY, INDEX, LOCK, MEMBER};
 use crate::error_counter::ErrorCounter;
 use crate::generation_dirs::RUNS;
+use crate::write_probe;
 
 /// How many files of each directory one check verifies. That takes about half a millisecond, during which a journal writes
 /// nothing.
@@ -49,6 +53,7 @@ pub(crate) struct DriveFiles {
     lock_file: Arc<FileIdentity>,
     writes: WriteCounter,
     detached: OnceLock<Detachment>,
+    pub unwritable: Option<Fault>,
     pub errors: Arc<ErrorCounter>,
 }
 
@@ -106,6 +111,7 @@ impl DriveFiles {
         path: &Path,
         drive: DriveId,
         lock_file: &Arc<dyn File>,
+        unwritable: Option<Fault>,
     ) -> io::Result<Arc<Self>> {
         let root = Directory::read(root, path)?;
         let writes = WriteCounter::new(lock_file)?;
@@ -120,6 +126,7 @@ impl DriveFiles {
             lock_file,
             writes,
             detached: OnceLock::new(),
+            unwritable,
             errors: Arc::default(),
         }))
     }
@@ -162,6 +169,24 @@ impl DriveFiles {
     /// Fails with `kind` if the drive is detached. A removal must not pass `NotFound`, which its callers treat as success.
     fn ensure_attached(&self, kind: io::ErrorKind) -> io::Result<()> {
         self.detached().map_or(Ok(()), |reason| Err(io::Error::new(kind, Detached(reason))))
+    }
+
+    fn ensure_writable(&self) -> io::Result<()> {
+        match &self.unwritable {
+            Some(reason) => Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, reason.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails unless files may be created, renamed and removed.
+    fn ensure_changeable(&self) -> io::Result<()> {
+        self.ensure_writable()?;
+        self.ensure_attached(io::ErrorKind::Other)
+    }
+
+    /// Tests the disk again, even if the drive is unwritable.
+    pub fn probe_writes(&self) -> Result<(), Fault> {
+        write_probe::probe(&*self.root.files, &self.root.path)
     }
 
     fn detach(&self, path: &Path, expected: Option<FileIdentity>, found: Option<FileIdentity>) {
@@ -319,6 +344,15 @@ impl DriveFiles {
     }
 }
 
+/// Opens a file for writing, or only for reading if its filesystem is read-only. Linux makes a filesystem read-only after an error,
+/// so that can happen at any time.
+pub(crate) fn open_as_allowed(files: &dyn FileSystem, path: &Path) -> io::Result<Arc<dyn File>> {
+    match files.open(path) {
+        Err(error) if is_read_only(&error) => files.open_read_only(path),
+        opened => opened,
+    }
+}
+
 /// Whether deleting this file (or replacing it, if `is_replaced`) fails the drive. A deleted run does not, because the LSM tree
 /// restores it.
 fn is_essential(path: &Path, is_replaced: bool) -> bool {
@@ -330,7 +364,7 @@ fn is_essential(path: &Path, is_replaced: bool) -> bool {
 
 impl FileSystem for DriveFiles {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.ensure_attached(io::ErrorKind::Other)?;
+        self.ensure_changeable()?;
         if self.is_disposable(path) {
             return self.root.files.create(path);
         }
@@ -345,11 +379,11 @@ impl FileSystem for DriveFiles {
     /// Also returns a file that another program has replaced: it may be an intact copy, and readers verify checksums.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         if self.is_disposable(path) {
-            return self.root.files.open(path);
+            return open_as_allowed(&*self.root.files, path);
         }
         let dir = self.parent(path)?;
         let mut names = dir.names.lock();
-        let file = dir.files.open(path).inspect_err(|error| {
+        let file = open_as_allowed(&*dir.files, path).inspect_err(|error| {
             if error.kind() == io::ErrorKind::NotFound {
                 self.observe(&mut names, path, None);
             }
@@ -362,7 +396,7 @@ impl FileSystem for DriveFiles {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.ensure_attached(io::ErrorKind::Other)?;
+        self.ensure_changeable()?;
         self.root.files.create_dir_all(path)?;
         self.directory(path).map(drop)
     }
@@ -374,7 +408,7 @@ impl FileSystem for DriveFiles {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         assert_eq!(from.parent(), to.parent(), "a file stays in its directory");
-        self.ensure_attached(io::ErrorKind::Other)?;
+        self.ensure_changeable()?;
         let dir = self.parent(from)?;
         let mut names = dir.names.lock();
         // Forget both names first, because a rename that fails may still have taken effect.
@@ -386,7 +420,7 @@ impl FileSystem for DriveFiles {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.ensure_attached(io::ErrorKind::Other)?;
+        self.ensure_changeable()?;
         let dir = self.parent(path)?;
         let mut names = dir.names.lock();
         names.remove(path);
@@ -395,6 +429,7 @@ impl FileSystem for DriveFiles {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.ensure_writable()?;
         let dir = self.directory(path)?;
         let synced = self.errors.count_write(dir.files.sync_dir(path));
         self.verify_directory(&dir)?;

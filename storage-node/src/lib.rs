@@ -48,6 +48,7 @@ mod reconcile;
 pub mod scrub;
 mod stats;
 mod verify;
+mod write_probe;
 
 pub use capacity::require_capacity;
 pub use drive::Drive;

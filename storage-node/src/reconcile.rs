@@ -118,6 +118,9 @@ pub(crate) fn open(
 /// Probes the filesystem at each open, because the directory may have been moved. A failed probe is not fatal; the
 /// journal reports any real problem.
 pub(crate) fn probe_file_system(dir: &DriveDir) -> FsCapabilities {
+    if dir.unwritable().is_some() {
+        return FsCapabilities::assumed(&**dir.files(), dir.path());
+    }
     FsCapabilities::probe(&**dir.files(), dir.path()).unwrap_or_else(|error| {
         if !cairn_journal::files::is_full(&error) {
             tracing::warn!(drive = %dir.identity().drive, %error, "cannot probe the filesystem's capabilities");
@@ -201,8 +204,10 @@ fn try_reconcile(
         let number = (!reconciler.candidate.empty).then_some(reconciler.candidate.number);
         return Ok(Err(Mismatch { reason, number }));
     }
-    for (name, location) in &reconciler.duplicates {
-        journal.punch(*location, &verify::record_name(name)).map_err(failed)?;
+    if dir.unwritable().is_none() {
+        for (name, location) in &reconciler.duplicates {
+            journal.punch(*location, &verify::record_name(name)).map_err(failed)?;
+        }
     }
     let report = OpenReport {
         recovery,

@@ -50,6 +50,7 @@ mod redundancy_status;
 mod releases;
 mod repair_crashes;
 mod report;
+mod rescue;
 mod revocation;
 mod rollback;
 mod rolling_restart;

@@ -110,35 +110,6 @@ async fn mirror_keeps_writing_and_is_replaced_online() {
     assert_has(&server, &["before", "during", "after"]).await;
 }
 
-#[test]
-fn read_only_disk_with_the_only_intact_copy_is_rescued_by_following_the_advice() {
-    let name = "mirror::read_only_disk_with_the_only_intact_copy_is_rescued_by_following_the_advice";
-    in_mount_namespace(name, |home| tokio::runtime::Runtime::new().unwrap().block_on(rescue_read_only_disk(home)));
-}
-
-async fn rescue_read_only_disk(home: &Path) {
-    let machine = Machine::new(home, 2);
-    let shell = |script: &str| {
-        assert!(Command::new("sh").args(["-ec", script, "sh"]).arg(&machine.drives[0]).status().unwrap().success());
-    };
-    form(machine.all()).await.stop();
-    crate::scrubbing::try_corrupt(&machine.drives[1], &body("before")[..64]).unwrap();
-    shell(r#"mount --bind -o ro "$1" "$1""#);
-    let server = machine.all().start();
-    assert!(!server.s3().get(BUCKET, "before").await.is_success());
-    until_node("the first advice is to copy the disk", async || {
-        let status = server.cli(&["status"]).0;
-        status
-            .lines()
-            .find(|line| line.starts_with("Next"))
-            .is_some_and(|line| line.contains("copy the drive's directory"))
-    })
-    .await;
-    server.stop();
-    shell(r#"cp -a "$1" "$1.copy"; umount "$1"; mount --bind "$1.copy" "$1""#);
-    assert_has(&machine.all().start(), &["before"]).await;
-}
-
 /// The file `trigger` decides which syncs below `dir` fail.
 #[cfg(target_os = "linux")]
 fn with_failing_syncs(machine: &Machine, dir: &Path, trigger: &Path) -> Launch {

@@ -456,7 +456,7 @@ async fn two_drive_server_without_auto_heal_is_read_only_until_missing_drive_is_
         code != 0 && fs::read_dir(&fresh).unwrap().next().is_none(),
         "the new drive must stay unformatted: {cli_output}"
     );
-    let missing = status_text.split("Missing drives: ").nth(1).unwrap();
+    let missing = status_text.split("Missing or failed drives: ").nth(1).unwrap();
     let names: String = missing.chars().take_while(char::is_ascii_hexdigit).collect();
     assert!(status_text.starts_with("AT RISK"), "{status_text}");
     assert!(server.cli(&["doctor"]).0.contains(&format!("`--without {names}`")));

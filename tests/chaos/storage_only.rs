@@ -133,7 +133,7 @@ async fn storage_only_nodes_are_operated_like_other_nodes() {
     fs::create_dir(testbed.path("four", "/srv/disk-3")).unwrap();
     // Let the shell build the path. The testbed would map a literal path to machine `one`, which runs the command.
     let replace = "cairn drive replace disk-2 $(cd ../four/srv; pwd)/disk-3 --node 10.0.0.4:7000";
-    assert!(testbed.run_ok("one", replace).contains("which is lost"));
+    assert!(testbed.run_ok("one", replace).contains("and replaces"));
     wait_until(&mut testbed, "the drive is rebuilt", is_healthy);
     testbed.kill("four");
     testbed.start("four");

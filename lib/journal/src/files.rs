@@ -23,6 +23,11 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// Whether an error means that the filesystem is read-only.
+pub fn is_read_only(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::ReadOnlyFilesystem
+}
+
 /// What an I/O error means for its drive.
 pub fn fault_kind(error: &io::Error) -> FaultKind {
     match error.kind() {

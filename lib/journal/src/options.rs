@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use cairn_core::fault::Fault;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{Clock, Entropy};
 
@@ -76,6 +77,9 @@ pub struct Options {
     /// Whether the owner ever deletes single records. If not, a start trusts the footers, and reads no record of a sealed segment.
     pub deletes_records: bool,
     pub filesystem: FsCapabilities,
+    /// If set, the journal is opened without any write or sync, and rejects all changes for this reason. The records at its end may
+    /// then not be durable.
+    pub unwritable: Option<Fault>,
     /// The source of the timestamps in records, on which nothing depends.
     pub clock: Arc<dyn Clock>,
     /// Provides segment nonces, which must be unique.
@@ -101,6 +105,7 @@ impl Options {
             index_file: None,
             deletes_records: true,
             filesystem: FsCapabilities::ALL,
+            unwritable: None,
             clock,
             entropy,
         }

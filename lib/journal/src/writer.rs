@@ -170,6 +170,7 @@ impl Writer {
         let copies_on_write = matches!(segments.files.allocation(&segments.dir), Ok(Allocation::CopyOnWrite));
         Self {
             zero_fill_bytes: if copies_on_write { 0 } else { options.zero_fill_bytes() },
+            poisoned: options.unwritable.clone(),
             segments,
             options,
             active,
@@ -182,7 +183,6 @@ impl Writer {
             unreadable: BTreeSet::new(),
             batch_finder: BatchFinder::default(),
             index,
-            poisoned: None,
         }
     }
 

@@ -9,11 +9,17 @@ use rustix::{
     io::{Errno, ReadWriteFlags},
 };
 
-/// Opens the same file for direct I/O, even if it was renamed or removed. `None` if that is not supported.
+/// Opens the same file for direct I/O, even if it was renamed or removed. `None` if that is not supported. On a read-only
+/// filesystem, the file is opened only for reading.
 pub fn reopen_direct(file: &File) -> io::Result<Option<File>> {
     #[cfg(target_os = "linux")]
     if let Some(path) = crate::file_identity::descriptor_path(file) {
-        match rustix::fs::open(path, OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()) {
+        let open = |access| rustix::fs::open(&path, access | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty());
+        let opened = match open(OFlags::RDWR) {
+            Err(Errno::ROFS) => open(OFlags::RDONLY),
+            opened => opened,
+        };
+        match opened {
             Err(Errno::INVAL | Errno::NOENT | Errno::OPNOTSUPP) => {}
             result => return Ok(Some(result?.into())),
         }

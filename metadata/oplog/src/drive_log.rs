@@ -116,6 +116,7 @@ impl DriveLog {
         // Write with direct I/O. The log has its own entry cache, so the page cache would only hold one more copy for each drive.
         journal_options.cached_bytes_max = 0;
         journal_options.deletes_records = false;
+        journal_options.unwritable = options.unwritable.get(&drive.id).cloned();
         let mut scan = DriveScan::empty(drive.id);
         let mut log = Self {
             drive,

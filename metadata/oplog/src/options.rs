@@ -1,10 +1,12 @@
 //! The configuration of the operation log.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::fault::Fault;
 use cairn_core::idle::IdleTracker;
 use cairn_core::units::MIB;
 use cairn_core::{Clock, DriveId};
@@ -50,6 +52,8 @@ pub struct Options {
     /// Opens the log read-only even if it has a write quorum. No new epoch is then written, so a loss of groups that `directives`
     /// accept does not become permanent.
     pub read_only: bool,
+    /// The drives whose disks accept no writes, each with its error. Recovery reads them, but they count toward no write quorum.
+    pub unwritable: BTreeMap<DriveId, Fault>,
     /// The witness that the log consults and updates. Call [`crate::OpLog::refresh_witness`] after a reconfiguration.
     pub witness: Option<Arc<dyn Witness>>,
     /// Set if the log has a witness file, but the caller opens it without that. The log is then opened read-only if a returning
@@ -87,6 +91,7 @@ impl Options {
             directives: RecoveryDirectives::default(),
             acknowledged_min: GroupNumber::ZERO,
             read_only: false,
+            unwritable: BTreeMap::new(),
             witness: None,
             bypasses_witness: false,
             segment_bytes: 64 * MIB,

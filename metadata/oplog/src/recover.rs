@@ -60,8 +60,8 @@ pub struct RecoveryParams {
     /// The caller must set this after the first successful open and before using the log. Until then it must pass all
     /// drives to every open, because logs initialized on disjoint drives could not detect each other.
     pub initialized: bool,
-    /// Drives that failed. They are treated as missing, but still count toward the number of drives that determines the
-    /// number of copies, so a failure never lowers it.
+    /// Drives that failed. They are not written, but still count toward the number of drives that determines the number of
+    /// copies, so a failure never lowers it. One that could be scanned is read like any other drive; the others are missing.
     pub failing: BTreeSet<DriveId>,
     /// See [`crate::copies_wanted`]. It is capped at the number of registered drives.
     pub copies_wanted: u8,

@@ -1,6 +1,6 @@
 //! The result of opening the log: a report, the recovered state and an iterator over the kept records.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use cairn_core::DriveId;
@@ -27,6 +27,8 @@ pub struct StartReport {
     /// Members of the drive set that are unavailable or have failed. In a read-only log, also any other drives that prevent a
     /// write quorum, such as those of an interrupted change of the drive set.
     pub missing: Vec<DriveId>,
+    /// The failed drives whose log was read completely. The log has not continued on them without the others.
+    pub only_read: BTreeSet<DriveId>,
     /// Drives that contain the log of another cluster, node or voter. They were not modified.
     pub foreign: Vec<DriveId>,
     /// The first group that has not been purged.
@@ -48,6 +50,7 @@ impl StartReport {
             is_witnessed: started.is_witnessed,
             is_torn: started.record.as_ref().is_some_and(|record| record.state == LogState::Torn),
             missing,
+            only_read: started.only_read.clone(),
             foreign: started.foreign.clone(),
             floor: started.kept.floor,
             last: started.kept.last,

@@ -43,6 +43,8 @@ pub(crate) struct Started {
     pub has_epoch: DriveMask,
     pub foreign: Vec<DriveId>,
     pub failed: Vec<DriveFailure>,
+    /// See [`crate::StartReport::only_read`].
+    pub only_read: BTreeSet<DriveId>,
     pub copied: usize,
     pub read_only: bool,
     /// If the log is read-only because a quorum is not met, the unavailable drives of that quorum.
@@ -191,6 +193,9 @@ impl Recovery {
                 Ok((log, scan)) => {
                     recovery.logs.push(log);
                     recovery.scans.push(scan);
+                    if let Some(reason) = options.unwritable.get(&drive) {
+                        recovery.record_failure(drive, Arc::new(JournalError::Poisoned(reason.clone())));
+                    }
                 }
                 Err(ScanError::Failed(source)) => recovery.record_failure(drive, source),
                 Err(ScanError::Fatal(error)) => return Err(error),
@@ -248,6 +253,10 @@ impl Recovery {
     fn record_failure(&mut self, drive: DriveId, source: Arc<JournalError>) {
         tracing::warn!(%drive, error = %source, "the operation log stopped using a drive after an I/O error");
         self.failed.push(DriveFailure { drive, source });
+    }
+
+    fn has_failed(&self, position: usize) -> bool {
+        self.failed.iter().any(|failure| failure.drive == self.scans[position].drive)
     }
 
     fn exclude(&mut self, failures: Vec<(usize, Arc<JournalError>)>) {
@@ -367,6 +376,7 @@ impl Recovery {
         let quorums = || plan.epoch.prior_quorums.iter().chain([&plan.epoch.quorum]);
         let members: DriveMask = (0..self.logs.len())
             .filter(|&position| quorums().any(|quorum| quorum.contains(self.scans[position].drive)))
+            .filter(|&position| !self.has_failed(position))
             .collect();
         let mut has_epoch = DriveMask::EMPTY;
         let failures = self.write_epoch_to(&plan.epoch, plan.joining, &mut has_epoch);
@@ -451,9 +461,11 @@ impl Recovery {
 
     fn finish(self, identity: &LogIdentity, kept: KeptGroups, epoch: EpochRecord, has_epoch: DriveMask) -> Started {
         let foreign = self.scans.iter().filter(|scan| scan.is_foreign(identity)).map(|scan| scan.drive).collect();
-        let failing = |position: usize| self.failed.iter().any(|f| f.drive == self.scans[position].drive);
-        let writable = has_epoch.iter().filter(|&position| !failing(position)).collect();
+        let writable = has_epoch.iter().filter(|&position| !self.has_failed(position)).collect();
+        let is_only_read = |&position: &usize| self.has_failed(position) && self.scans[position].is_complete();
+        let only_read = (0..self.scans.len()).filter(is_only_read).map(|position| self.scans[position].drive).collect();
         Started {
+            only_read,
             has_epoch: writable,
             drives: self.logs,
             kept,

@@ -43,7 +43,7 @@ pub trait Witness: Debug + Send + Sync {
 pub struct WitnessRecord {
     pub log: LogIdentity,
     pub epoch: EpochId,
-    /// The members of the epoch's drive set on which the log may continue.
+    /// The members of the epoch's drive set on which the log may continue, or the new drives that replace all members.
     pub drives: BTreeSet<DriveId>,
     /// The epoch's write quorum.
     pub copies: u8,
@@ -92,6 +92,10 @@ impl WitnessRecord {
     pub(crate) fn vote_for(forced: &EpochRecord, base: &EpochRecord, previous: Option<&Self>) -> Self {
         let mut record = previous.filter(|it| it.epoch == base.id).cloned().unwrap_or_else(|| Self::of(base));
         record.drives = base.quorum.drive_set.iter().copied().filter(|drive| forced.quorum.contains(*drive)).collect();
+        if record.drives.is_empty() {
+            // No member can be written, and the log is copied from them to new drives. Only those may continue it.
+            record.drives = forced.quorum.drive_set.iter().copied().collect();
+        }
         record
     }
 
@@ -115,7 +119,9 @@ impl WitnessRecord {
         let present: BTreeSet<DriveId> = found.iter().filter(has_log).map(|scan| scan.drive).collect();
         let is_complete = base.id == self.epoch && last >= self.acknowledged;
         let is_stale = if is_complete {
-            self.drives.is_disjoint(&present)
+            // After a vote for new drives, a crash may have left them blank. The start is then repeated with them.
+            let is_new = |scan: &DriveScan| self.drives.contains(&scan.drive) && !base.quorum.contains(scan.drive);
+            self.drives.is_disjoint(&present) && !found.iter().any(is_new)
         } else {
             // If every drive that the record names is present but lacks the recorded epoch, an operator has restored them from
             // older copies. The log has not continued on other drives, so these are not stale.

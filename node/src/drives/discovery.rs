@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use cairn_core::DriveId;
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_journal::files::FileSystem;
+use cairn_platform::device::is_media_error;
 use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation};
 
 /// The directories do not allow a start. Nothing was changed.
@@ -25,6 +26,12 @@ pub enum DiscoveryError {
     /// A directory does not hold a drive that this release can open.
     #[error(transparent)]
     Dir(#[from] DirError),
+    /// No drive can be read, and this is the error of the first.
+    #[error(
+        "{0}. Check the disk, its cable and the kernel's log. If the filesystem has shut down after an error, unmount it, mount it \
+         again with `-o ro`, and start the server (docs/how-to/disk-errors.md)"
+    )]
+    Unreadable(Fault),
     /// A directory is listed twice, possibly under different paths.
     #[error("{first} and {second} are the same directory")]
     ListedTwice { first: PathBuf, second: PathBuf },
@@ -107,7 +114,8 @@ pub fn discover(files: &dyn FileSystem, paths: &[PathBuf], form: bool) -> Result
     // Skip a damaged drive only if another drive shows that the cluster exists. Otherwise it may be the last drive of a cluster,
     // and a new cluster must not be created in its place.
     if let Some(error) = damaged.filter(|_| bootstrapped.is_none()) {
-        return Err(error.into());
+        let is_disk_error = matches!(&error, DirError::Io { source, .. } if is_media_error(source));
+        return Err(if is_disk_error { DiscoveryError::Unreadable(error.fault()) } else { error.into() });
     }
     match bootstrapped {
         Some((path, _)) if form => return Err(DiscoveryError::AlreadyBootstrapped { path: path.clone() }),

@@ -60,6 +60,9 @@ const URGENT_SCRUB_BYTES_PER_SECOND: u64 = 50 << 20;
 /// Before the drives are reopened, they are checked by reading a chunk. This is the timeout of that check.
 const REOPEN_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How often a server that is read-only tests whether its unwritable disks work again.
+const WRITE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The drives that this process opened at startup or added later.
@@ -169,6 +172,7 @@ impl LocalDrives {
             return Err(TooManyFailed { failed, tolerated: failing_max });
         }
         notices.extend(failed.iter().chain(&unneeded).map(|failed| format!("a drive cannot be used: {failed}")));
+        notices.extend(dirs.iter().filter_map(|dir| Some(format!("{}: {}", dir.path().display(), dir.unwritable()?))));
         let metadata = locked.metadata().clone();
         notices.extend(metadata.describe().iter().filter_map(MetadataDrive::warning));
         let mut drives = Self {
@@ -250,7 +254,9 @@ impl LocalDrives {
         let scrubs = self.opened().into_iter().map(|drive| (drive.drive(), drive.stats().scrub));
         let scrubs =
             scrubs.filter_map(|(drive, scrub)| scrub.map(|scrub| (drive, (scrub.pass, scrub.finished)))).collect();
+        let unwritable = self.opened().into_iter().filter(|drive| drive.dir().unwritable().is_some());
         StorageReport {
+            unwritable: unwritable.map(|drive| drive.drive()).collect(),
             mounts: self.mounts(),
             scrubs,
             disks,
@@ -285,7 +291,23 @@ impl LocalDrives {
 
     pub fn read_only_remedy(&self) -> Option<String> {
         let mode = self.read_only()?;
-        Some(mode.remedy(self.failed.iter().map(|drive| drive.drive()).find(|drive| mode.missing.contains(drive))))
+        let opened = self.opened();
+        let mut data_drives = self.failed.iter().map(|drive| drive.drive()).chain(opened.iter().map(|it| it.drive()));
+        Some(mode.remedy(data_drives.find(|drive| mode.missing.contains(drive))))
+    }
+
+    /// Completes when the disk of an unwritable drive accepts writes again.
+    pub async fn became_writable(&self) {
+        loop {
+            tokio::time::sleep(WRITE_PROBE_INTERVAL).await;
+            for drive in self.opened() {
+                let dir = drive.dir().clone();
+                let probed = self.threads.run_blocking(drive.dir().path(), move || Ok(dir.has_become_writable())).await;
+                if matches!(probed, Ok(true)) {
+                    return;
+                }
+            }
+        }
     }
 
     pub fn metadata(&self) -> &MetadataDrives {

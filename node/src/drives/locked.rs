@@ -275,8 +275,11 @@ impl LockedDrives {
         self.read_only = Some(mode);
     }
 
-    /// Treats the drives on which the log has failed as unusable, unless no data drive would remain.
+    /// Treats the drives on which the log has failed as unusable, unless no data drive would remain. Unwritable drives stay, because
+    /// the log does not try to write to them, and they are still read.
     pub fn exclude(&mut self, failed: &[DriveFailure]) {
+        let unwritable = self.unwritable();
+        let failed: Vec<&DriveFailure> = failed.iter().filter(|failure| !unwritable.contains(&failure.drive)).collect();
         if self.dirs.iter().all(|dir| failed.iter().any(|failure| failure.drive == dir.identity().drive)) {
             return;
         }
@@ -321,6 +324,15 @@ impl LockedDrives {
     /// The data drives.
     pub fn dirs(&self) -> &[Arc<DriveDir>] {
         &self.dirs
+    }
+
+    pub fn writable_dirs(&self) -> Vec<Arc<DriveDir>> {
+        self.dirs.iter().filter(|dir| dir.unwritable().is_none()).cloned().collect()
+    }
+
+    /// The data and metadata drives whose disks accept no writes.
+    pub fn unwritable(&self) -> BTreeSet<DriveId> {
+        self.log_dirs().iter().filter(|dir| dir.unwritable().is_some()).map(|dir| dir.identity().drive).collect()
     }
 
     pub fn added(&self) -> &AddedDirs {

@@ -1,16 +1,20 @@
-//! Why a standalone server that has lost half of its log's drives is read-only, instead of continuing without them.
+//! Why a standalone server that cannot write to half of its log's drives is read-only, instead of continuing without them.
 
 use std::collections::BTreeSet;
 
+use cairn_admin_api::format::advice::ADD_DRIVE;
 use cairn_admin_api::format::counted;
 use cairn_core::DriveId;
 use tokio_util::sync::CancellationToken;
+
+pub const MOVE_STATE: &str = "If the disk of the state directory accepts no writes, stop the server, copy that directory to a disk that \
+    works with `cp -a`, and start the server with --state and the new path.";
 
 #[derive(Debug, Clone)]
 pub struct ReadOnlyMode {
     pub missing: BTreeSet<DriveId>,
     pub reason: ReadOnlyReason,
-    /// Cancelled by `cairn drive replace`, which makes the server restart without the missing drives.
+    /// Cancelled by `cairn drive replace` or `cairn drive add`, which makes the server restart without the missing drives.
     pub given_up: CancellationToken,
 }
 
@@ -20,6 +24,8 @@ pub enum ReadOnlyReason {
     Unreadable {
         stripes: u64,
     },
+    /// No data drive accepts writes, so the log has no drive to continue on.
+    Unwritable,
     VoteFailed(String),
     /// There is no usable witness. The remaining drives are still known to be current, because this process saw the others fail.
     NoWitness,
@@ -41,8 +47,15 @@ impl ReadOnlyMode {
             ReadOnlyReason::Full => {
                 return "A drive is full: free some space on it, and restart the server.".to_owned();
             }
+            ReadOnlyReason::Unwritable => {
+                return format!(
+                    "No disk accepts writes, so keep the server running, and run {ADD_DRIVE}. The server then continues on the new \
+                     drive, and copies everything that can be read to it. If the disk is sound (see `dmesg`), you can instead \
+                     stop the server, unmount the disk, check its filesystem, and mount it again. See docs/how-to/disk-errors.md."
+                );
+            }
             ReadOnlyReason::VoteFailed(error) => {
-                return format!("Make the state directory writable ({error}), and restart the server.");
+                return format!("Make the state directory writable ({error}), and restart the server. {MOVE_STATE}");
             }
             ReadOnlyReason::Unreadable { stripes } => {
                 return format!(

@@ -5,6 +5,8 @@
 //!                                                                                        -> the log moves to it
 //! ```
 //!
+//! An old drive that can still be read is drained instead, if data needs it or if it still accepts writes.
+//!
 //! The path is first written to `drives.json`. If a crash leaves a formatted drive that is not registered, the next start
 //! therefore finds and registers it.
 
@@ -32,10 +34,12 @@ use crate::drives::locked::{AddedDirs, LockedDrives};
 use crate::drives::log_drives::LogDrives;
 use crate::drives::metadata_drives;
 use crate::drives::names::{FindDriveError, Names};
+use crate::drives::read_only::{MOVE_STATE, ReadOnlyMode, ReadOnlyReason};
 use crate::drives::registry::{DriveRegistry, RegistryError, Selection};
 use crate::drives::remembered::Change;
 use crate::drives::topology::{label, new_drive};
 use crate::environment::Environment;
+use crate::faults::DriveErrors;
 
 /// An old drive that returns no chunk within this time counts as unreadable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,7 +57,7 @@ pub enum AddDriveError {
     Find(FindDriveError),
     /// The old drive is healthy and may hold the only copy of some data.
     #[error(
-        "{0} is healthy and accepts writes, so it cannot be replaced: run `cairn drive add DIR` (DIR is an empty directory on a new disk), keep the geometry, and run `cairn drive drain {1}`"
+        "{0} accepts writes, so it cannot be replaced: run `cairn drive add DIR` (DIR is an empty directory on a new disk), keep the geometry, and run `cairn drive drain {1}`"
     )]
     Healthy(String, DriveId),
     #[error(
@@ -86,7 +90,7 @@ pub enum AddDriveError {
     /// The outcome is unknown. `cairn drive ls` shows whether the drive was added.
     #[error("the metadata is unavailable: {0}")]
     Unavailable(String),
-    #[error("the server is restarting without the missing drives; repeat the request")]
+    #[error("the server is restarting without the failed drives; repeat the request")]
     Restarting,
 }
 
@@ -141,7 +145,7 @@ impl DriveAdder {
         }
     }
 
-    /// Formats an empty directory and puts it into service. `old`, if given, is declared lost.
+    /// Formats an empty directory and puts it into service. `old`, if given, is declared lost or drained.
     pub async fn add(&self, old: Option<&str>, new: &Path) -> Result<AddedDrive, AddDriveError> {
         let _guard = self.lock.lock().await;
         if let Some((log_drives, path)) = self.log_drives.as_ref().zip(self.local.metadata().find(new)) {
@@ -151,6 +155,9 @@ impl DriveAdder {
             };
         }
         if let Some(read_only) = self.registry.read_only_reason() {
+            if let Some(mode) = self.local.read_only().filter(|mode| mode.reason == ReadOnlyReason::Unwritable) {
+                return self.add_beside_unwritable(mode, old, new).await;
+            }
             self.give_up_missing(old, new, &read_only).await?;
             return Err(AddDriveError::Restarting);
         }
@@ -161,8 +168,15 @@ impl DriveAdder {
             FindDriveError::Unknown(name) => AddDriveError::NotOnThisNode(name),
             FindDriveError::Ambiguous { .. } => AddDriveError::Find(error),
         })?;
+        if let Some((drive, row)) = old.filter(|(_, row)| row.state == DriveState::Active)
+            && let Some(dir) = self.successor(&rows, drive, new)
+        {
+            self.registry.commit(self.registration(&dir, old, DriveState::Draining)).await?;
+            return Ok(describe(&dir, old, vec![keep_attached(row)]));
+        }
+        let mut old_state = DriveState::Lost;
         if let Some((old, row)) = old.filter(|(_, row)| row.state != DriveState::Lost) {
-            self.require_replaceable(&view, &rows, old, row).await?;
+            old_state = self.state_after_replacement(&view, &rows, old, row).await?;
         }
         self.require_formattable(new)?;
         // Continue if the path cannot be recorded: a full state directory must not prevent the replacement of a drive.
@@ -170,10 +184,10 @@ impl DriveAdder {
         let dir = self.format(new)?;
         let options = drive_options(&self.env, self.local.count() + 1);
         let drive = Drive::open(dir.clone(), &options, self.env.clock.clone(), self.env.entropy.clone())?;
-        self.registry.commit(self.registration(&dir, old)).await?;
+        self.registry.commit(self.registration(&dir, old, old_state)).await?;
         self.added.lock().push(Arc::downgrade(&dir));
         self.local.add(drive, &self.env);
-        if let Some((old, row)) = old {
+        if let Some((old, row)) = old.filter(|_| old_state == DriveState::Lost) {
             // Treat the old drive as failed from now on. Otherwise it would return to service if it worked again.
             let error = OpenError::Directory {
                 drive: old,
@@ -183,6 +197,9 @@ impl DriveAdder {
             self.local.retire_path(old, &row.label).await;
         }
         let mut notes = Vec::from_iter(old.is_none().then(|| "It is a data drive, which stores chunks".to_owned()));
+        if let Some((_, row)) = old.filter(|_| old_state == DriveState::Draining) {
+            notes.push(keep_attached(row));
+        }
         if let Some(log_drives) = &self.log_drives {
             log_drives.allocate_reserve(&dir).await;
             log_drives.add(&dir);
@@ -195,32 +212,96 @@ impl DriveAdder {
                 new.display()
             )
         }));
-        let is_other_in_service = |drive: DriveId| {
-            old.is_none_or(|(old, _)| old != drive)
-                && rows.get(&drive).is_some_and(|row| matches!(row.state, DriveState::Active | DriveState::Draining))
-        };
-        let others = self.local.opened().into_iter().filter(|open| is_other_in_service(open.dir().identity().drive));
         notes.extend(self.local.mounts().notices());
-        // Use the chunk directory, because a drive's own directory may remain on the parent filesystem after an unmount.
-        notes.extend(shared_device_note(new, others.map(|open| open.dir().chunks())));
-        Ok(AddedDrive {
-            drive: dir.identity().drive.to_string(),
-            label: label(&dir),
-            replaced: old.map(|(drive, row)| format!("{} (drive {drive})", row.label)),
-            notes,
-        })
+        notes.extend(shared_device_note(new, self.other_chunk_dirs(&rows, old.map(|(old, _)| old))));
+        Ok(describe(&dir, old, notes))
     }
 
-    /// Refuses to declare `old` lost if it is healthy, or if that could make data unreadable.
-    async fn require_replaceable(
+    /// The chunk directories of the local drives in service, except `old`. A drive's own directory would not identify its
+    /// filesystem, because it may remain on the parent filesystem after an unmount.
+    fn other_chunk_dirs(
+        &self,
+        rows: &BTreeMap<DriveId, DriveRow>,
+        old: Option<DriveId>,
+    ) -> impl Iterator<Item = PathBuf> {
+        let mut others = self.local.opened();
+        others.retain(|open| {
+            let state = rows.get(&open.drive()).map(|row| row.state);
+            Some(open.drive()) != old && matches!(state, Some(DriveState::Active | DriveState::Draining))
+        });
+        others.into_iter().map(|open| open.dir().chunks())
+    }
+
+    /// Adds a drive to a server on which no drive can be written. Nothing can be committed, so the server restarts, moves its log
+    /// to the new drive, and registers that. After a crash, the next start does the same. The caller must then repeat a request for a
+    /// replacement, which drains the old drive.
+    async fn add_beside_unwritable(
+        &self,
+        mode: &ReadOnlyMode,
+        old: Option<&str>,
+        new: &Path,
+    ) -> Result<AddedDrive, AddDriveError> {
+        if mode.given_up.is_cancelled() {
+            return Err(AddDriveError::Restarting);
+        }
+        let view = self.registry.select(Selection::new(self.node, [])).await?;
+        let names = Names::read(&view).map_err(unavailable)?;
+        let old = old.map(|name| names.find_drive(name, Some(self.node))).transpose().map_err(AddDriveError::Find)?;
+        self.require_formattable(new)?;
+        if let Err(error) = self.local.remember(Change::Add(new.to_owned())).await {
+            return Err(AddDriveError::Rejected(format!(
+                "the state directory cannot record it ({error}). {MOVE_STATE}"
+            )));
+        }
+        let dir = self.format(new)?;
+        mode.given_up.cancel();
+        if old.is_some() {
+            return Err(AddDriveError::Restarting);
+        }
+        let note = "The server continues on it, and copies the data to it. Keep the old disk attached until `cairn status` says \
+                    that it has no data left, and then remove it with `cairn drive drain`";
+        Ok(describe(&dir, None, vec![note.to_owned()]))
+    }
+
+    /// If `old` is unwritable and `new` is in service already, returns the directory of `new`. That is the state in which the request
+    /// of [`Self::add_beside_unwritable`] is repeated.
+    fn successor(&self, rows: &BTreeMap<DriveId, DriveRow>, old: DriveId, new: &Path) -> Option<Arc<DriveDir>> {
+        let opened = self.local.opened();
+        opened.iter().find(|drive| drive.drive() == old)?.dir().unwritable()?;
+        let new = opened.iter().find(|drive| drive.dir().path() == new && drive.writable().is_ok())?;
+        (rows.get(&new.drive())?.state == DriveState::Active).then(|| new.dir().clone())
+    }
+
+    /// Whether the drive that is being replaced is drained or declared lost. Refuses to replace a healthy drive, and to make data
+    /// unreadable.
+    async fn state_after_replacement(
         &self,
         view: &MapRows,
         rows: &BTreeMap<DriveId, DriveRow>,
         old: DriveId,
         row: &DriveRow,
-    ) -> Result<(), AddDriveError> {
+    ) -> Result<DriveState, AddDriveError> {
         let mut working = self.drives.writable();
         working.retain(|drive| rows.get(drive).is_none_or(|row| row.state != DriveState::Lost));
+        // A storage-only node is not allowed to drain a drive.
+        let may_drain = self.log_drives.is_some();
+        if self.drives.get(old).is_ok_and(|store| store.writable().is_ok()) {
+            let has_errors = self.local.faults().errors().get(&old).is_some_and(|it| *it != DriveErrors::default());
+            if has_errors && may_drain {
+                return Ok(DriveState::Draining);
+            }
+            return Err(AddDriveError::Healthy(row.label.clone(), old));
+        }
+        let ledger = DriveLedgerRow::get(view, &old).map_err(unavailable)?;
+        if ledger.is_some_and(|ledger| ledger.chunks > 0)
+            && let Ok(store) = self.drives.get(old)
+            && must_be_drained(&*self.registry, &*store, working.clone()).await?
+        {
+            if may_drain {
+                return Ok(DriveState::Draining);
+            }
+            return Err(AddDriveError::StillNeeded(row.label.clone(), old));
+        }
         let mut lost = 1;
         for (drive, _) in
             rows.iter().filter(|(drive, row)| **drive != old && row.state == DriveState::Lost && !row.is_former())
@@ -237,25 +318,15 @@ impl DriveAdder {
         // The stripes on this drive may have more parity than STANDARD, so refuse only if a stripe really needs the drive.
         if lost > tolerated
             && !(copies.is_enabled && copies.sweep.is_none())
-            && self.registry.is_needed(old, working.clone()).await?
+            && self.registry.is_needed(old, working).await?
         {
             return Err(AddDriveError::TooManyLost { lost, tolerated });
         }
-        if self.drives.get(old).is_ok_and(|store| store.writable().is_ok()) {
-            return Err(AddDriveError::Healthy(row.label.clone(), old));
-        }
-        let ledger = DriveLedgerRow::get(view, &old).map_err(unavailable)?;
-        if ledger.is_some_and(|ledger| ledger.chunks > 0)
-            && let Ok(store) = self.drives.get(old)
-            && must_be_drained(&*self.registry, &*store, working).await?
-        {
-            return Err(AddDriveError::StillNeeded(row.label.clone(), old));
-        }
-        Ok(())
+        Ok(DriveState::Lost)
     }
 
-    /// The operations that register `dir`, and declare the drive that it replaces lost.
-    fn registration(&self, dir: &DriveDir, old: Option<(DriveId, &DriveRow)>) -> Vec<Operation> {
+    /// The operations that register `dir`, and put the drive that it replaces into `old_state`.
+    fn registration(&self, dir: &DriveDir, old: Option<(DriveId, &DriveRow)>, old_state: DriveState) -> Vec<Operation> {
         let register = Operation::RegisterDrives { node: self.node, drives: vec![new_drive(dir)] };
         let mut operations = vec![register];
         if let Some((drive, row)) = old {
@@ -271,7 +342,8 @@ impl DriveAdder {
                 // The old drive is already lost, but it counts as replaced only if it is declared lost in the entry that
                 // registers the new drive. So make it active, and declare it lost again.
                 DriveState::Lost => vec![change(row.state, DriveState::Active), change(DriveState::Active, row.state)],
-                state => vec![change(state, DriveState::Lost)],
+                state if state == old_state => Vec::new(),
+                state => vec![change(state, old_state)],
             });
         }
         operations
@@ -320,7 +392,7 @@ impl DriveAdder {
             .into_iter()
             .flatten()
             .collect();
-        Ok(AddedDrive { drive: dir.identity().drive.to_string(), label: label(&dir), replaced: None, notes })
+        Ok(describe(&dir, None, notes))
     }
 
     fn require_formattable(&self, path: &Path) -> Result<(), AddDriveError> {
@@ -347,6 +419,18 @@ impl DriveAdder {
         dir.use_generation(self.generation)?;
         Ok(Arc::new(dir))
     }
+}
+
+fn describe(dir: &DriveDir, old: Option<(DriveId, &DriveRow)>, notes: Vec<String>) -> AddedDrive {
+    let replaced = old.map(|(drive, row)| format!("{} (drive {drive})", row.label));
+    AddedDrive { drive: dir.identity().drive.to_string(), label: label(dir), replaced, notes }
+}
+
+fn keep_attached(old: &DriveRow) -> String {
+    format!(
+        "{} can still be read. Keep it attached until `cairn drive ls` no longer lists it and `cairn status` exits with 0",
+        old.label
+    )
 }
 
 fn unavailable(error: impl std::fmt::Display) -> AddDriveError {

@@ -49,6 +49,10 @@ pub struct StorageReport {
     pub scrubs: BTreeMap<DriveId, (u64, bool)>,
     #[n(7)]
     pub mounts: MountReport,
+    /// The drives that were opened only for reading, because their disks accept no writes.
+    #[n(8)]
+    #[cbor(default)]
+    pub unwritable: BTreeSet<DriveId>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]

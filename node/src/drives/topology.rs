@@ -190,7 +190,9 @@ async fn adopt(
         registry.select(Selection::new(local, [])).await?;
     }
     let previous_node = dir.identity().node;
-    dir.move_to(local, MemberRecord { consent: None, ..identity.record() }).map_err(anyhow::Error::from)?;
+    if dir.unwritable().is_none() {
+        dir.move_to(local, MemberRecord { consent: None, ..identity.record() }).map_err(anyhow::Error::from)?;
+    }
     Ok(format!("{path} holds drive {drive} of node {previous_node}: this node now serves its chunks"))
 }
 

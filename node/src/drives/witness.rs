@@ -194,15 +194,32 @@ impl WitnessFile {
     }
 
     fn load(&self) -> io::Result<Contents> {
+        match self.load_even_if_copied()? {
+            (contents, false) => Ok(contents),
+            (_, true) => Err(io::Error::other("it is a copy")),
+        }
+    }
+
+    /// Also returns whether the file is a copy.
+    fn load_even_if_copied(&self) -> io::Result<(Contents, bool)> {
         let file = self.files.open_read_only(&self.path())?;
         let mut bytes = vec![0; file.len()?.min(FILE_BYTES_MAX) as usize];
         file.read_exact_at(&mut bytes, 0)?;
         let contents: Contents = checksum::decode(&bytes)?;
         let FileIdentity { inode, created, .. } = file.identity()?;
-        if contents.version != VERSION || contents.inode != inode || contents.created != created {
-            return Err(io::Error::other("it is a copy, or has another format version"));
+        if contents.version != VERSION {
+            return Err(io::Error::other("it has another format version"));
         }
-        Ok(contents)
+        let is_copy = contents.inode != inode || contents.created != created;
+        Ok((contents, is_copy))
+    }
+
+    /// A copied witness that names none of the attached drives. A copy may be outdated, so it must not confirm that drives are
+    /// current, and this one cannot. It can still prove that a rescued disk is stale, which has a write quorum of its own.
+    fn copy_for_other_drives(&self) -> Option<Contents> {
+        let (contents, _) = self.load_even_if_copied().ok()?;
+        let attached: BTreeSet<DriveId> = self.drive_disks.lock().keys().copied().collect();
+        (!attached.is_empty() && attached.is_disjoint(&contents.drives)).then_some(contents)
     }
 
     fn store(&self, record: &WitnessRecord) -> io::Result<()> {
@@ -242,7 +259,7 @@ impl WitnessFile {
 
 impl Witness for WitnessFile {
     fn read(&self, log: &LogIdentity) -> Option<WitnessRecord> {
-        let loaded = self.load().inspect_err(|error| {
+        let loaded = self.load().or_else(|error| self.copy_for_other_drives().ok_or(error)).inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, path = %self.path().display(), "ignoring the witness");
             }

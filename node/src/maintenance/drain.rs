@@ -96,8 +96,8 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
     };
     if is_unread {
         return Err(conflict(format_args!(
-            "{} is attached, and may have the lost data: restart its server to read it. If it is read-only, first mount a writable \
-             copy at its path. Unmount it only if it cannot be copied",
+            "{} is attached, and may have the lost data: restart its server to read it. Unmount it only if it cannot \
+             be read",
             names.drive(drive)
         )));
     }

@@ -5,10 +5,13 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use cairn_core::NodeId;
+use cairn_journal::files::is_read_only;
+use cairn_platform::device::is_media_error;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::credentials::Credentials;
 use crate::config::state_dir::{RunningNode, ignore_disk_full, nodes_path, read_nodes, spare_nodes_path, write_nodes};
+use crate::drives::read_only::MOVE_STATE;
 use crate::process::Process;
 use crate::process::first_steps::first_steps;
 use crate::process::main_loop::Components;
@@ -33,10 +36,20 @@ impl Drop for NodesFileGuard {
     }
 }
 
-/// Writes `nodes.json`, in which commands find the server.
+/// Writes `nodes.json`, in which commands find the server. A server whose state directory is on a dying disk must still serve reads.
 pub(super) fn record(process: &Process, node: NodeId) -> anyhow::Result<()> {
     let state = &process.config.state;
     let written = write_nodes(state, &[process.running_node(node)]);
+    if let Err(error) = &written
+        && (is_read_only(error) || is_media_error(error))
+    {
+        let path = nodes_path(state);
+        terminal::notice(format_args!(
+            "cannot write {}: {error}. Commands may need --endpoint. {MOVE_STATE}",
+            path.display()
+        ));
+        return Ok(());
+    }
     ignore_disk_full(state, written).with_context(|| nodes_path(state).display().to_string())
 }
 
@@ -94,7 +107,7 @@ pub(super) async fn serve(
             return StopReason::Exit(announced);
         }
         let reason = tokio::select! {
-            () = runtime.missing_given_up() => "a missing drive is being replaced",
+            reason = runtime.may_become_writable() => reason,
             () = recovered => "a disk responds again",
             () = runtime.local_drives.last_drive_failed() => "a write has failed, and no other drive accepts writes",
         };

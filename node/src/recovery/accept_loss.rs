@@ -49,6 +49,7 @@ pub(crate) async fn absent_drives(store: &MetadataStore, locked: &LockedDrives) 
     // The store is read-only, so this client registers no session and need not be closed.
     let view = store.node.client(SessionKind::Gateway).await?.read().await?;
     let mut absent: BTreeSet<DriveId> = store.failed_at_start.iter().map(|failure| failure.drive).collect();
+    absent.retain(|drive| !store.report.only_read.contains(drive));
     let attached: Vec<_> = locked.log_dirs().iter().map(|dir| dir.identity().drive).collect();
     absent.extend(store.report.epoch.quorum.drive_set.iter().filter(|drive| !attached.contains(drive)));
     for (drive, row) in DriveRow::all(&view)? {

@@ -44,6 +44,11 @@ impl<'a> NewGeneration<'a> {
         target: RestoreTarget,
         progress: &(dyn Fn(RestoreProgress) + Sync),
     ) -> anyhow::Result<Restored> {
+        anyhow::ensure!(
+            !self.locked.writable_dirs().is_empty(),
+            "a recovery needs a drive that accepts writes. First copy the whole device to a new disk with `ddrescue`, and mount the \
+             copy in its place"
+        );
         let generation = self.number;
         let (reserves, mut directories) = (Arc::new(Reserves::default()), Vec::new());
         generation::on_working_drives(self.locked.dirs(), |dir| {
@@ -71,7 +76,7 @@ impl<'a> NewGeneration<'a> {
     /// Writes the log on the data drives. The node moves it to its metadata drives once it runs.
     pub async fn write_log(&self, restored: Restored, source: &str, is_drill: bool) -> anyhow::Result<()> {
         let generation = self.number;
-        let (env, dirs) = (self.env, self.locked.dirs());
+        let (env, dirs) = (self.env, self.locked.writable_dirs());
         let drive = |dir: &Arc<DriveDir>| LogDrive {
             id: dir.identity().drive,
             dir: dir.generations().root(generation),

@@ -90,8 +90,10 @@ pub(super) struct Dirs {
     pub node: Option<NodeId>,
     /// The usable data drives.
     pub present: BTreeSet<DriveId>,
-    /// The usable data drives and metadata drives.
+    /// The data drives and metadata drives to which the log may write.
     pub for_log: BTreeSet<DriveId>,
+    /// The data drives and metadata drives that can only be read. The data drives among them are `present`.
+    pub unwritable: BTreeSet<DriveId>,
     /// The data drives that cannot be used, with their ids if those could be read.
     pub unusable: Vec<Option<DriveId>>,
     /// The server's initial number of drives or the number of listed drives, whichever is higher.
@@ -100,10 +102,13 @@ pub(super) struct Dirs {
 
 impl Dirs {
     pub fn of(locked: &LockedDrives) -> Self {
+        let all: BTreeSet<DriveId> = locked.log_dirs().iter().map(|dir| dir.identity().drive).collect();
+        let unwritable = locked.unwritable();
         Self {
             node: Some(locked.node()),
             present: locked.dirs().iter().map(|dir| dir.identity().drive).collect(),
-            for_log: locked.log_dirs().iter().map(|dir| dir.identity().drive).collect(),
+            for_log: &all - &unwritable,
+            unwritable,
             unusable: locked.unusable().iter().map(|dir| dir.drive).collect(),
             total: usize::from(locked.total()),
         }
@@ -120,6 +125,8 @@ pub(super) struct OpenLog {
     pub epoch: Option<EpochId>,
     pub drive_set: BTreeSet<DriveId>,
     pub missing: Vec<DriveId>,
+    /// The drives that cannot be written, and whose part of the log was read completely.
+    pub only_read: BTreeSet<DriveId>,
     /// The drives that have failed only because they are out of space.
     pub full: BTreeSet<DriveId>,
     pub is_read_only: bool,
@@ -142,6 +149,7 @@ impl OpenLog {
             epoch: Some(report.epoch.id),
             drive_set: report.epoch.quorum.drive_set.iter().copied().collect(),
             missing: report.missing.clone(),
+            only_read: report.only_read.clone(),
             full: full_logs.chain(full_dirs.filter_map(|dir| dir.drive)).collect(),
             is_read_only: report.read_only,
             was_forced: store.was_forced(),
@@ -156,9 +164,10 @@ impl OpenLog {
         self.missing.iter().copied().collect()
     }
 
-    /// Whether a witness on another disk confirms that the present drives are current.
+    /// Whether the log is known not to have continued on the missing drives: either all of them were read, or a witness on another
+    /// disk confirms it.
     pub fn is_confirmed(&self) -> bool {
-        self.is_witnessed && self.is_witness_independent
+        self.missing_set().is_subset(&self.only_read) || (self.is_witnessed && self.is_witness_independent)
     }
 }
 
@@ -202,9 +211,15 @@ impl Evidence {
         &self.policy.directives.declared_lost | &self.dropped
     }
 
+    /// The log's missing drives whose chunks cannot be read either.
+    pub fn unreadable(&self, log: &OpenLog) -> BTreeSet<DriveId> {
+        &log.missing_set() - &self.dirs.unwritable
+    }
+
     /// Stops using the drives on which the log has failed.
     pub fn exclude(&mut self, locked: &mut LockedDrives, failed: &[DriveFailure]) {
-        if failed.iter().any(|failure| !self.unneeded.contains(&failure.drive)) {
+        let is_accounted_for = |drive| self.unneeded.contains(drive) || self.dirs.unwritable.contains(drive);
+        if !failed.iter().all(|failure| is_accounted_for(&failure.drive)) {
             self.unneeded.clear();
         }
         locked.exclude(failed);

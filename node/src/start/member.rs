@@ -142,7 +142,7 @@ impl NodeRuntime {
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
         let mut has_reopened = false;
-        let (locked, identity, local_drives, peers, drives, store, joined) = loop {
+        let (locked, identity, local_drives, peers, drives, mut store, joined) = loop {
             let (locked, mut identity) = lock_drives(&env, &options).await?;
             let (local_drives, mut peers) = open_drives_and_network(&env, &options, &locked, &identity).await?;
             let drives = local_drives.stores();
@@ -182,6 +182,7 @@ impl NodeRuntime {
             local_drives.close().await?;
         };
         let Joined { client, root_key, notices, view } = joined;
+        delete_earlier_logs(&locked, &mut store);
         let log_drives = super::log_drives(&env, &locked, &store, &client, Some(MIN_PARITY));
         let components = CoreComponents {
             store,
@@ -500,5 +501,19 @@ async fn retry_while_unavailable<T>(attempt: impl AsyncFn() -> Result<T, Propose
             other => return other,
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Deletes the log of an earlier member id from each data drive that was absent or unwritable when the node rejoined, so that the
+/// drive can hold the current log. The member must have caught up, which proves that the cluster has removed its earlier ids.
+fn delete_earlier_logs(locked: &LockedDrives, store: &mut MetadataStore) {
+    for dir in locked.writable_dirs() {
+        let drive = dir.identity().drive;
+        if store.foreign.contains(&drive) {
+            match dir.delete_log() {
+                Ok(()) => _ = store.foreign.remove(&drive),
+                Err(error) => tracing::warn!(%drive, %error, "cannot delete the log of an earlier member id"),
+            }
+        }
     }
 }

@@ -185,6 +185,7 @@ impl<'a> Shared<'a> {
             drives: self.core.drives.clone(),
             faults: self.faults.clone(),
             damage: self.damage.clone(),
+            jobs: self.repair_status.jobs().clone(),
             clock: self.env.clock.clone(),
             peers: self.repair_peers.clone(),
         };

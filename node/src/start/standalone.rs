@@ -121,11 +121,13 @@ impl NodeRuntime {
         Ok(Self::start_services(&env, locked, components, Some(repair), gateway).await?)
     }
 
-    /// Completes when an operator replaces a drive whose absence keeps the server read-only.
-    pub(crate) async fn missing_given_up(&self) {
-        match self.local_drives.read_only() {
-            Some(mode) => mode.given_up.cancelled().await,
-            None => std::future::pending().await,
+    /// Completes when a restart may make a read-only server writable, and returns the reason.
+    pub(crate) async fn may_become_writable(&self) -> &'static str {
+        let Some(mode) = self.local_drives.read_only() else { return std::future::pending().await };
+        tokio::select! {
+            biased;
+            () = mode.given_up.cancelled() => "a failed drive is being replaced",
+            () = self.local_drives.became_writable() => "a disk accepts writes again",
         }
     }
 

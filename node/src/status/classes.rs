@@ -41,7 +41,8 @@ impl StatusService {
         let is_metadata_full = ClusterRow::get(&view, &())?.iter().flat_map(ClusterRow::full_nodes).next().is_some();
         for (id, profile) in query::profiles(&view)? {
             let Some(usage) = classes.get_mut(&profile.class) else { continue };
-            let geometry = layout.plain_copies(&self.client, profile.geometry).unwrap_or(profile.geometry);
+            let geometry =
+                layout.plain_copies(&self.client, &self.drives, profile.geometry).unwrap_or(profile.geometry);
             let capacity = layout.capacity(id, geometry, space);
             usage.free_bytes = capacity.free_bytes;
             usage.usable_bytes = Some(if usage.full || is_metadata_full { 0 } else { capacity.usable_bytes });

@@ -115,7 +115,7 @@ impl StatusService {
         }
         let layout = self.topology.layout()?;
         let standard = layout.geometry(ProfileId::STANDARD);
-        let geometry = layout.plain_copies(&self.client, standard).unwrap_or(standard);
+        let geometry = layout.plain_copies(&self.client, &self.drives, standard).unwrap_or(standard);
         Ok(layout.capacity(ProfileId::STANDARD, geometry, &space).usable_bytes)
     }
 

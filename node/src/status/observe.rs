@@ -272,7 +272,7 @@ impl StatusService {
     fn plain_copies(&self, rows: &impl RowSource) -> Result<Option<(String, Geometry)>> {
         let layout = Layout::read(rows)?;
         for (_, profile) in query::profiles(rows)? {
-            if let Some(copies) = layout.plain_copies(&self.client, profile.geometry) {
+            if let Some(copies) = layout.plain_copies(&self.client, &self.drives, profile.geometry) {
                 return Ok(Some((profile.class, copies)));
             }
         }

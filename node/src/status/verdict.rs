@@ -118,7 +118,7 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     let data = data_margin(seen, metadata);
     backup::check(status, &mut findings);
     check_excess(
-        status,
+        seen,
         data.drives.filter(|_| !backup::covers_all_losses(status)).into_iter().chain(metadata.drives),
         &mut findings,
     );
@@ -178,6 +178,21 @@ impl Observations<'_> {
         self.status.metadata.voters > 1 && self.status.metadata.leader.as_ref().is_none_or(has_stepped_down)
     }
 
+    /// Whether the only failures of a standalone server are drives that were opened for reading, and no read has failed.
+    fn has_only_unwritable_drives_failed(&self) -> bool {
+        let ClusterStatus { nodes, drives, data, .. } = self.status;
+        let Some(report) = self.reports.values().next().filter(|_| nodes.len() == 1) else { return false };
+        let is_unwritable = |drive: &Drive| drive.id.parse().is_ok_and(|id| report.unwritable.contains(&id));
+        let is_readable = |drive: &Drive| {
+            let has_errors = drive.read_errors + drive.damaged_chunks + drive.damaged_metadata > 0;
+            !has_errors && (!is_unavailable(drive) || (is_unwritable(drive) && drive.fault == Some(FaultKind::Failed)))
+        };
+        !report.unwritable.is_empty()
+            && drives.iter().all(is_readable)
+            && report.log.as_ref().is_some_and(|log| log.failed.is_subset(&report.unwritable))
+            && data.stripes_lost + data.stripes_in_backup + data.stripes_unreachable == 0
+    }
+
     /// STANDARD, and the profiles that have stripes.
     fn profiles_in_use(&self) -> BTreeSet<ProfileId> {
         self.stripes().map(|(profile, ..)| profile).chain([ProfileId::STANDARD]).collect()
@@ -220,9 +235,15 @@ fn data_margin(seen: &Observations<'_>, metadata: SafetyMargin) -> SafetyMargin 
     }
 }
 
-fn check_excess(status: &ClusterStatus, mut margins: impl Iterator<Item = i32>, findings: &mut Findings) {
+fn check_excess(seen: &Observations<'_>, mut margins: impl Iterator<Item = i32>, findings: &mut Findings) {
     if !margins.any(|margin| margin < 0) {
         return;
+    }
+    let status = seen.status;
+    if seen.has_only_unwritable_drives_failed() {
+        let message =
+            "some data is only on disks that accept no writes. They can still be read, but may soon fail entirely";
+        return findings.add(FindingKind::ChunksMissing, AtRisk, message.to_owned());
     }
     let failed = status.drives.iter().filter(|it| it.has_failed() || (is_unavailable(it) && it.chunks > 0)).count();
     let mut message = match failed {

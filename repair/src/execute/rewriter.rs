@@ -228,7 +228,7 @@ impl Rewriter {
         failed: &BTreeMap<DriveId, TargetFault>,
     ) -> Result<RewriteTask, RepairError> {
         let DriveMap { layout, nodes, .. } = &*self.drive_map()?;
-        let StripePlacer { client, topology, .. } = &*self.stripes;
+        let StripePlacer { client, topology, drives, .. } = &*self.stripes;
         let too_few = || target_error(failed).unwrap_or(PlaceError::TooFewDrives(None).into());
         let (requested, drives_min) = match rewrite.destination {
             Destination::Anywhere(geometry) | Destination::Spread(geometry) | Destination::NewProfile(geometry) => {
@@ -236,7 +236,7 @@ impl Rewriter {
             }
             Destination::Fitted => {
                 let geometry = layout.geometry(rewrite.profile);
-                (layout.plain_copies(client, geometry).unwrap_or(geometry), 0)
+                (layout.plain_copies(client, drives, geometry).unwrap_or(geometry), 0)
             }
         };
         // Exclude failed drives only after the selection, so that writes to a full class do not spill into other classes.

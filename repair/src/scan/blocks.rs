@@ -43,6 +43,11 @@ impl BadBlocks {
         words.get((block / u64::BITS) as usize).is_some_and(|word| word >> (block % u64::BITS) & 1 == 1)
     }
 
+    /// Whether the chunk has both bad and intact blocks.
+    pub(super) fn is_partial(&self) -> bool {
+        matches!(self, Self::Bitmap(words) if !words.is_empty())
+    }
+
     /// Reads a damaged chunk to find its bad blocks. Fails if the drive is unavailable.
     pub async fn survey(store: &dyn ChunkStore, chunk: ChunkName) -> Result<Self, ChunkError> {
         let Some(header) = unless_damaged(store.header(chunk).await)? else { return Ok(Self::All) };

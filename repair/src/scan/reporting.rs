@@ -13,6 +13,7 @@ use self::verifier::FaultVerifier;
 use crate::scan::damage::DamageSet;
 use crate::scan::faults::FaultQueue;
 use crate::scan::sender::send_to_leader;
+use crate::status::jobs::RepairJobs;
 use crate::throttle::peers::RepairPeers;
 
 #[derive(Debug, Clone)]
@@ -21,6 +22,8 @@ pub struct ReportingDeps {
     pub drives: Arc<Drives>,
     pub faults: Arc<FaultQueue>,
     pub damage: Arc<DamageSet>,
+    /// The repair jobs of this node.
+    pub jobs: RepairJobs,
     pub clock: Arc<dyn Clock>,
     /// The other nodes, if any.
     pub peers: Option<Arc<dyn RepairPeers>>,

@@ -31,7 +31,7 @@ pub struct Situation {
     pub states: BTreeMap<DriveId, DriveRow>,
     /// Detached drives. Their chunks count as missing, but stay readable through open files until the node restarts.
     pub detached: BTreeSet<DriveId>,
-    /// The lost or detached drives that still hold positions. `draining` lists the draining drives that do.
+    /// The lost or detached drives that still hold positions. `draining` lists the draining and evacuated drives that do.
     pub lost: BTreeSet<DriveId>,
     pub draining: BTreeSet<DriveId>,
     /// Lost drives that are still attached, such as one that was dropped after write errors.
@@ -55,6 +55,7 @@ impl Situation {
         rows: &impl RowSource,
         accepts_writes: impl Fn(DriveId) -> bool,
         detached: BTreeSet<DriveId>,
+        to_evacuate: &BTreeSet<DriveId>,
     ) -> Result<Self, RowError> {
         let tolerance = query::profiles(rows)?.into_iter().map(|(_, row)| row.geometry.tolerance()).min().unwrap_or(0);
         let mut found = Self { states: drive_states(rows)?, tolerance, detached, ..Self::default() };
@@ -63,6 +64,7 @@ impl Situation {
                 _ if found.detached.contains(&drive) => (&mut found.lost, RepairJobKind::Rebuild),
                 DriveState::Lost | DriveState::Removed => (&mut found.lost, RepairJobKind::Rebuild),
                 DriveState::Draining => (&mut found.draining, RepairJobKind::Drain),
+                DriveState::Active if to_evacuate.contains(&drive) => (&mut found.draining, RepairJobKind::Drain),
                 DriveState::Active if accepts_writes(drive) => {
                     found.usable.insert(drive);
                     continue;

@@ -62,6 +62,7 @@ async fn daemon(cluster: &TestCluster, peers: Option<Arc<FakePeers>>) -> (Daemon
         drives: deps.drives.clone(),
         faults: deps.faults.clone(),
         damage: deps.damage.clone(),
+        jobs: status.jobs().clone(),
         clock: deps.clock.clone(),
         peers: deps.peers.clone(),
     };

@@ -20,18 +20,25 @@ pub(super) struct DriveFile {
     pub path: PathBuf,
 }
 
+impl DriveFile {
+    fn change(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.drive.ensure_writable()?;
+        self.drive.errors.count_write(change())
+    }
+}
+
 impl File for DriveFile {
     fn sync_data(&self) -> io::Result<()> {
-        self.drive.errors.count_write(self.file.sync_data())?;
+        self.change(|| self.file.sync_data())?;
         self.drive.verify_file(&self.dir, &self.path, *self.identity)
     }
 
     fn write_all_vectored_at(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
-        self.drive.errors.count_write(self.file.write_all_vectored_at(parts, offset))
+        self.change(|| self.file.write_all_vectored_at(parts, offset))
     }
 
     fn write_all_vectored_at_direct(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
-        self.drive.errors.count_write(self.file.write_all_vectored_at_direct(parts, offset))
+        self.change(|| self.file.write_all_vectored_at_direct(parts, offset))
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
@@ -51,15 +58,15 @@ impl File for DriveFile {
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        self.drive.errors.count_write(self.file.allocate(length))
+        self.change(|| self.file.allocate(length))
     }
 
     fn allocate_range(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.drive.errors.count_write(self.file.allocate_range(offset, length))
+        self.change(|| self.file.allocate_range(offset, length))
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.drive.errors.count_write(self.file.punch(offset, length))
+        self.change(|| self.file.punch(offset, length))
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
@@ -67,7 +74,7 @@ impl File for DriveFile {
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {
-        self.drive.errors.count_write(self.file.truncate(length))
+        self.change(|| self.file.truncate(length))
     }
 
     fn len(&self) -> io::Result<u64> {

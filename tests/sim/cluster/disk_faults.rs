@@ -71,8 +71,13 @@ impl World {
         let machine = if may_destroy_logs { self.machine_to_risk() } else { self.random_machine() };
         let errors = [0.05, 0.02, 0.02]
             .map(|most| self.draw(|rng| if rng.random_ratio(1, 2) { rng.random::<f64>() * most } else { 0.0 }));
-        self.note(&format!("the disk of machine {} fails reads, writes and syncs: {errors:?}", machine.number));
         self.faults.borrow_mut().needs_restart.insert(machine.number);
+        // A third of the disks that have write errors are remounted read-only instead.
+        if errors[1] > 0.0 && errors[1].to_bits().is_multiple_of(3) {
+            self.note(&format!("the disk of machine {} becomes read-only", machine.number));
+            return machine.change_plan(|plan| plan.read_only = true);
+        }
+        self.note(&format!("the disk of machine {} fails reads, writes and syncs: {errors:?}", machine.number));
         machine.change_plan(|plan| [plan.read_error, plan.write_error, plan.sync_error] = errors);
     }
 

@@ -34,7 +34,7 @@ pub enum FaultKind {
     /// All machines lose power.
     Blackout,
     Restart,
-    /// Reads, writes and syncs fail at random.
+    /// Reads, writes and syncs fail at random, or the disk becomes read-only.
     DiskErrors,
     FullDisk,
     /// One machine's wall clock steps. In every third simulation, all wall clocks do.

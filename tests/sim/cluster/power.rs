@@ -65,6 +65,10 @@ impl FileSystem for PoweredFiles {
         self.at(path)?.open(path)
     }
 
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.at(path)?.open_read_only(path)
+    }
+
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.at(path)?.create_dir_all(path)
     }

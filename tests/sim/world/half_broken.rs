@@ -1,5 +1,7 @@
 //! A standalone server whose disks have single bad blocks and intermittent errors.
 
+mod rescue;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -213,7 +215,7 @@ impl Machine {
                 _ => drop(failing.insert(key.clone())),
             }
         }
-        assert_eq!(listed, failing);
+        assert_eq!(listed, failing, "{:#?}", status(client).await);
         listed
     }
 
@@ -620,6 +622,30 @@ fn drive_is_dropped_at_its_second_failure_until_it_is_cleared() {
             let status = until(client, "full redundancy", |status| status.fully_redundant).await;
             assert_eq!(drive(&status, 2).condition, Some(DriveCondition::Healthy));
             assert_eq!(machine.check_unreadable(client).await, BTreeSet::new());
+        });
+    });
+}
+
+/// The applier asserts that no entry steps over more than a bounded number of tombstones.
+#[test]
+fn deleting_the_versions_of_a_key_newest_first_takes_bounded_work() {
+    with_large_stack(|| {
+        Machine::new(1, 1).boot(async |_, client| {
+            let path = format!("/{BUCKET}");
+            let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+            assert_eq!(client.send("PUT", &path, "versioning=", versioning.into()).await.0, 200);
+            let mut versions = Vec::new();
+            for _ in 0..600 {
+                let (_, headers, _) = client.exchange("DELETE", &format!("{path}/key"), "", Bytes::new()).await;
+                versions.push(headers["x-amz-version-id"].to_str().unwrap().to_owned());
+            }
+            versions.reverse();
+            for batch in versions.chunks(200) {
+                let object = |version| format!("<Object><Key>key</Key><VersionId>{version}</VersionId></Object>");
+                let body = format!("<Delete>{}</Delete>", String::from_iter(batch.iter().map(object)));
+                let (code, response) = client.send("POST", &path, "delete=", body.into()).await;
+                assert!(code == 200 && !String::from_utf8_lossy(&response).contains("<Error>"), "{response:?}");
+            }
         });
     });
 }

@@ -189,6 +189,12 @@ impl FileSystem for FaultyFs {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let file = self.open_read_only(path)?;
+        self.disk().check_writable()?;
+        Ok(file)
+    }
+
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let id = self.at(path, Disk::open)?;
         Ok(self.handle(id, path))
     }

@@ -18,9 +18,8 @@ pub const ADD_DRIVE: &str = "`cairn drive add DIR` (DIR is an empty directory on
 
 pub const RESUME_REPAIR: &str = "Repair is paused: run `cairn repair resume`.";
 
-/// A server opens the files of a drive for writing, so it does not read a disk that is mounted read-only.
-const READ_FAILED_DISK: &str = "The disk of a failed drive may have the missing data. If it can still be read, attach it and restart \
-    its server. If it is read-only or fails writes, first copy the drive's directory to a good disk, and mount that at the same path.";
+const READ_FAILED_DISK: &str = "The disk of a failed drive may have the missing data. If it can still be read, mount it at the same \
+    path, read-only if necessary, and restart its server.";
 
 /// What an operator should do about the problems in `status`. Remedies for causes come before those for their consequences.
 pub fn remedies(status: &ClusterStatus) -> Vec<String> {
@@ -189,6 +188,9 @@ fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDr
     let verdict = status.verdict();
     let is_tolerated = verdict.data.drives.min(verdict.metadata.drives) >= Some(0);
     let is_storage_only = status.nodes.iter().any(|node| node.id == drive.node && node.storage_only);
+    // Runs are copied after the log has moved, and a damaged one is never copied.
+    let is_moving = |node: &Node| node.id == drive.node && node.metadata.as_ref().is_some_and(|it| it.moving);
+    let is_empty = drive.chunks == 0 && verdict.metadata.drives >= Some(0) && !status.nodes.iter().any(is_moving);
     match drive.available_bytes {
         _ if is_detached && is_tolerated => format!(
             "{name} is detached from its path. If it was only moved or unmounted, stop its server, put it back and start again. Otherwise {replace}."
@@ -203,13 +205,26 @@ fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDr
         None if fault == Some(FaultKind::Damaged) => format!(
             "{name} is damaged. Replace the drive: {replace}. To reuse the disk, check that `cairn unreadable` lists no objects, then empty the directory and pass it as DIR."
         ),
+        None if is_empty => format!(
+            "{name} is missing, and has no data: check that its disk is mounted (`findmnt`), and restart its server once it is. If you have removed the disk, run `cairn drive drain {id} --wait`, or {replace}."
+        ),
         None => format!(
             "{name} is missing: check that its disk is mounted (`findmnt`), and restart its server once it is. If the disk has failed, {replace}."
         ),
-        Some(_) if !is_tolerated || is_storage_only => format!(
+        Some(_) if is_empty && fault == Some(FaultKind::Failed) => {
+            format!(
+                "{name} has failed, and has no data left. Remove it with `cairn drive drain {id} --wait`, or {replace}. If the cause is gone, run `cairn drive clear {id}` instead."
+            )
+        }
+        Some(_) if is_storage_only => format!(
             "Check the disk of {name} (`cairn drive identify {id}`, `dmesg`). Some data may need it, so keep it attached, {}. Only if it cannot be read, {replace}. If the cause is gone, run `cairn drive clear {id}` instead.",
             for_moving(drive)
         ),
+        Some(_) if !is_tolerated || status.repair.hold_reason.is_some() || verdict.level == SafetyLevel::Lost => {
+            format!(
+                "Check the disk of {name} (`cairn drive identify {id}`, `dmesg`). Some data may need it, so keep it attached, and {replace}. If the cause is gone, run `cairn drive clear {id}` instead."
+            )
+        }
         Some(_) => format!(
             "Check the disk of {name} (`cairn drive identify {id}`, `dmesg`), and run `cairn drive clear {id}` if the cause is gone. Otherwise {replace}."
         ),
@@ -232,9 +247,12 @@ pub fn error_summary(drive: &Drive) -> Option<String> {
 /// One warning for each drive that has had errors, unless it has been replaced or has a problem with its own remedy.
 pub fn damage_warnings(status: &ClusterStatus) -> impl Iterator<Item = String> {
     status.drives.iter().filter(|drive| !drive.replaced && !drive.stranded && !drive.has_failed()).filter_map(|drive| {
-        let replacement = match drive.state {
-            DriveState::Lost => format!("run {}", replace_command(drive)),
-            _ => for_moving(drive),
+        // A storage-only node replaces only a drive that has failed.
+        let is_storage_only = status.nodes.iter().any(|node| node.id == drive.node && node.storage_only);
+        let replacement = if is_storage_only && drive.state != DriveState::Lost {
+            for_moving(drive)
+        } else {
+            format!("run {}", replace_command(drive))
         };
         Some(format!(
             "{} {}: check the disk and consider replacing it. To do so, {replacement}. To keep it, run `cairn drive clear {}`",
@@ -250,7 +268,7 @@ pub fn for_stranded(drive: &Drive) -> String {
     let Drive { label, id, .. } = drive;
     let situation = match drive.state {
         DriveState::Lost => {
-            "may have the only intact copy of unreadable objects: if its disk can still be read, attach it or a writable copy, and restart its server. Otherwise delete"
+            "may have the only intact copy of unreadable objects: if its disk can still be read, attach it, read-only if necessary, and restart its server. Otherwise delete"
         }
         _ => "has only parts of unreadable objects left, which cannot be moved. Try to download them. Then delete",
     };

@@ -57,7 +57,9 @@ pub fn pending_loss(status: &ClusterStatus) -> Option<String> {
     if left == 0 || (left <= standard.tolerance() && !status.durability?.plain_copies) {
         return Some(format!("{drives} will not be declared lost, because too few drives would remain"));
     }
+    let has_data = status.drives.iter().any(|drive| drive.has_failed() && drive.chunks > 0);
     let repair = match left >= standard.positions() {
+        true if !has_data => "no data is left to rebuild",
         true => "then the data is rebuilt on the other drives",
         false if left <= standard.tolerance() => "then writes continue with less redundancy",
         false => "without a spare drive, the data is re-encoded later",

@@ -173,8 +173,8 @@ impl File for RealFile {
     }
 
     fn read_direct(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        // Opening the `O_DIRECT` descriptor fails at the limit of open files, or on a filesystem that has become read-only.
-        // Report both as `Unsupported`, so that the caller falls back to a buffered read.
+        // Opening the `O_DIRECT` descriptor fails at the limit of open files. Report that as `Unsupported`, so that the caller
+        // falls back to a buffered read.
         let file = self.direct().map_err(|_| io::ErrorKind::Unsupported)?;
         direct::read(file, offset, length)
     }

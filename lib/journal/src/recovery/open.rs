@@ -7,6 +7,8 @@
 //! apply    sync and seal scanned segments, remove empty ones, bring the index file up to date
 //! report   pass each record to the owner
 //! ```
+//!
+//! A journal that is [unwritable](Options::unwritable) skips the third step, and reports the same records.
 
 use std::io;
 use std::ops::Range;
@@ -84,8 +86,7 @@ pub(crate) fn open(
     let names = prepare(&*files, dir)?;
     let segments = Arc::new(Segments::new(files, dir.to_owned(), options.open_files_max));
     let recovery = RecoveryReport { clean: true, ..RecoveryReport::default() };
-    // If `SEEK_DATA` does not report a hole of one journal block, holes cannot show which records were deleted. Do not use them.
-    let holes = (!options.filesystem.reports_holes).then_some(HoleSupport::Unsupported);
+    let holes = known_hole_support(&options);
     let mut opener = Opener {
         segments,
         options,
@@ -161,6 +162,15 @@ pub(crate) fn open(
     Ok((Journal::new(segments, writer), recovery))
 }
 
+/// Whether holes can show which records were deleted, if that needs no test.
+fn known_hole_support(options: &Options) -> Option<HoleSupport> {
+    // They cannot if `SEEK_DATA` does not report a hole of one journal block. An unwritable journal cannot make the test.
+    if !options.filesystem.reports_holes || options.unwritable.is_some() {
+        return Some(HoleSupport::Unsupported);
+    }
+    None
+}
+
 /// Lists the directory, creating it if necessary.
 fn prepare(files: &dyn FileSystem, dir: &Path) -> Result<Vec<DirEntry>, JournalError> {
     match files.list(dir) {
@@ -213,7 +223,14 @@ impl Opener<'_> {
         }
     }
 
+    fn is_writable(&self) -> bool {
+        self.options.unwritable.is_none()
+    }
+
     fn start_index(&mut self) {
+        if !self.is_writable() {
+            return;
+        }
         // The index file may use half of the journal's space reserve, because a full drive has no other free space.
         let reserve_bytes = self.options.reserve_bytes / 2;
         let start = |options| IndexFile::start(self.segments.clone(), options, reserve_bytes, self.loaded.as_ref());
@@ -398,6 +415,11 @@ impl Opener<'_> {
         let any_gone = plan.entries.iter().any(|entry| entry.kind == EntryKind::Gone);
         let holes = if any_gone { self.holes(&*file, length, &path)? } else { HoleSupport::Unsupported };
         let counts = SegmentUsage { length, end: plan.end.min(length), ..counts(&plan.entries, &*file, holes) };
+        if !self.is_writable() {
+            self.recovery.segments_unsealed += 1;
+            self.add(Segment::new(key, counts), &plan.findings);
+            return Ok(false);
+        }
         if plan.resumable {
             sync_kept(&*file, &path)?;
             let segment = Segment::new(key, counts);
@@ -485,6 +507,9 @@ impl Opener<'_> {
     }
 
     fn remove(&mut self, ordinal: u32) -> Result<bool, JournalError> {
+        if !self.is_writable() {
+            return Ok(false);
+        }
         let path = self.segments.path(ordinal);
         self.segments.files.remove(&path).map_err(|source| JournalError::io("remove", &path, source))?;
         self.recovery.segments_removed += 1;

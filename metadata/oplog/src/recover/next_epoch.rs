@@ -23,9 +23,12 @@ pub(super) fn plan_next_epoch(
 ) -> Result<Decision, RecoveryRejection> {
     let directives = &params.directives;
     let leaving: BTreeSet<DriveId> = directives.replaced.union(&directives.declared_lost).copied().collect();
-    let available: DriveMask = usable.iter().filter(|&position| !leaving.contains(&found[position].drive)).collect();
+    // The groups of an unwritable drive may not be durable, so from here on it is only a source of copies.
+    let writable: DriveMask =
+        usable.iter().filter(|&position| !params.failing.contains(&found[position].drive)).collect();
+    let available: DriveMask = writable.iter().filter(|&position| !leaving.contains(&found[position].drive)).collect();
     let position_of: BTreeMap<DriveId, usize> =
-        usable.iter().map(|position| (found[position].drive, position)).collect();
+        writable.iter().map(|position| (found[position].drive, position)).collect();
     let is_available = |drive: DriveId| position_of.get(&drive).is_some_and(|&position| available.contains(position));
     let base = lineage.base.as_ref();
     let mut available_ids: Vec<DriveId> = available.iter().map(|position| found[position].drive).collect();

@@ -279,8 +279,8 @@ fn add_advice(failure: StartFailure, discovery: &Discovery, process: &Process) -
 const UNWRITABLE_ADVICE: &str = "Check the disk, its cable and the kernel's log, and start again. If the disk accepts no more writes, \
      copy the drive's directory to another disk with `cp -a`, unmount the old disk, and start with the new path";
 
-const REBUILD_ADVICE: &str = "first reattach any drive that is absent, replace one that is read-only with a writable copy, \
-     and make room if a disk or a quota is full; if the metadata is permanently lost, rebuild it with \
+const REBUILD_ADVICE: &str = "first reattach any drive that is absent, and make room if a disk or a quota is full; \
+     if the metadata is permanently lost, rebuild it with \
      `cairn recover --scan`, or with `cairn restore --from URL --key-file FILE` (URL is an external backup, and FILE is its key)";
 
 /// `advice` describes the skipped directories. Appends the remedies for a log that did not open.

@@ -132,6 +132,9 @@ pub fn without_quorum(evidence: &Evidence, log: &OpenLog, missing: MissingDrives
         MissingDrives::NeededBy { stripes: 0 } => {}
         MissingDrives::NeededBy { stripes } => return WithoutQuorum::ReadOnly(ReadOnlyReason::Unreadable { stripes }),
     }
+    if evidence.dirs.present.is_subset(&evidence.dirs.unwritable) {
+        return WithoutQuorum::ReadOnly(ReadOnlyReason::Unwritable);
+    }
     if let Some(error) = &evidence.vote_error {
         return WithoutQuorum::ReadOnly(ReadOnlyReason::VoteFailed(error.clone()));
     }

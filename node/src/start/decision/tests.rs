@@ -71,7 +71,7 @@ impl Decision for WithoutQuorum {
         assert_eq!(WithLog::decide(facts), WithLog::LacksQuorum);
         let missing = match &facts.left_behind {
             Some(path) => MissingDrives::LeftBehind(path.clone()),
-            None => MissingDrives::NeededBy { stripes: facts.evidence.stripes[&facts.log.missing_set()] },
+            None => MissingDrives::NeededBy { stripes: facts.evidence.stripes[&facts.evidence.unreadable(&facts.log)] },
         };
         standalone::without_quorum(&facts.evidence, &facts.log, missing)
     }
@@ -331,6 +331,36 @@ fn cases() -> Vec<String> {
             },
             WithoutQuorum::ReadOnly(NoWitness),
         ),
+        case(
+            "No witness confirms the log, but the other drive is unwritable, and its log was read",
+            mirror(),
+            |e| make_unwritable(e, [2]),
+            WithoutQuorum::FailOver,
+        ),
+        case(
+            "The same, but a part of its log is unreadable",
+            mirror(),
+            |e| {
+                make_unwritable(e, [2]);
+                e.log.only_read.clear();
+            },
+            WithLog::MayBeStale,
+        ),
+        case(
+            "Both drives are unwritable",
+            mirror(),
+            |e| make_unwritable(e, [1, 2]),
+            WithoutQuorum::ReadOnly(Unwritable),
+        ),
+        case(
+            "The same, and a third drive was added",
+            mirror(),
+            |e| {
+                make_unwritable(e, [1, 2]);
+                e.evidence.dirs.present.insert(DriveId(3));
+            },
+            WithoutQuorum::FailOver,
+        ),
         case("Auto-heal is off", mirror(), |e| e.evidence.auto_heal = false, WithoutQuorum::ReadOnly(AutoHealOff)),
         case("Nothing else", mirror(), |_| (), WithoutQuorum::FailOver),
         case("Nothing else: both stay registered", six_drives(), |_| (), serve(vec![], needed([5, 6]), 2)),
@@ -581,7 +611,7 @@ fn six_drives() -> Facts {
 }
 
 fn dirs(present: BTreeSet<DriveId>, total: usize) -> Dirs {
-    Dirs { node: Some(NodeId(1)), for_log: present.clone(), present, unusable: Vec::new(), total }
+    Dirs { node: Some(NodeId(1)), for_log: present.clone(), present, total, ..Dirs::default() }
 }
 
 fn ids<const N: usize>(numbers: [u64; N]) -> BTreeSet<DriveId> {
@@ -597,6 +627,15 @@ fn fail_to_start<const N: usize>(facts: &mut Facts, present: [u64; N]) {
     let failed = vec![DriveFailure { drive: DriveId(1), source: Arc::new(JournalError::Closed) }];
     facts.error = Some(OpLogError::NotStarted { epoch: EpochId(2), failed }.into());
     facts.evidence.dirs = dirs(ids(present), 2);
+}
+
+/// Both drives of the mirror are present, these are unwritable, and there is no witness.
+fn make_unwritable<const N: usize>(facts: &mut Facts, drives: [u64; N]) {
+    facts.evidence.dirs = Dirs { unwritable: ids(drives), ..dirs(ids([1, 2]), 2) };
+    facts.log.missing = drives.map(DriveId).into();
+    facts.log.only_read = ids(drives);
+    facts.log.is_witnessed = false;
+    scanned(facts, [], 0);
 }
 
 fn fail_to_vote(facts: &mut Facts) {

@@ -159,13 +159,14 @@ impl Opening<'_> {
         if let Some(path) = find_left_behind(self.env, self.locked, &client, &log.missing).await? {
             return Ok(MissingDrives::LeftBehind(path));
         }
-        let stripes = self.evidence.count_stripes(&client, log.missing_set()).await?;
+        let unreadable = self.evidence.unreadable(log);
+        let stripes = self.evidence.count_stripes(&client, unreadable).await?;
         Ok(MissingDrives::NeededBy { stripes })
     }
 
     async fn fail_over(&mut self, store: &MetadataStore, log: &OpenLog) -> anyhow::Result<()> {
-        self.evidence.unneeded = log.missing_set();
-        let missing = id_list(&self.evidence.unneeded);
+        self.evidence.unneeded = self.evidence.unreadable(log);
+        let missing = id_list(&log.missing);
         terminal::notice(format_args!("the remaining drives are current; continuing without {missing}"));
         self.evidence.exclude(self.locked, &store.failed_at_start);
         self.close().await?;

@@ -80,6 +80,10 @@ fn check_logs(seen: &Observations<'_>, findings: &mut Findings) {
             Some(remedy) => findings.add_with_remedy(FindingKind::ReadOnly, Degraded, read_only.to_string(), remedy),
             None => findings.add(FindingKind::MetadataDegraded, Degraded, read_only.to_string()),
         }
+        // The log counts no copy on an unwritable drive, but nothing is wrong with those copies.
+        if seen.has_only_unwritable_drives_failed() {
+            return;
+        }
     }
     for (node, log) in nodes.iter().filter_map(|node| Some((node, seen.reports.get(&node.id)?.log.as_ref()?))) {
         let owner = if nodes.len() > 1 { format!(" of node {}", node.name()) } else { String::new() };

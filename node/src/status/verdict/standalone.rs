@@ -1,6 +1,6 @@
 //! The verdict's findings about a standalone server that has lost half of its drives, or could not continue if it did (ADR 0115).
 
-use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::verdict::FindingKind;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Safe};
 use cairn_admin_api::format::advice::{ADD_DRIVE, replace_command};
@@ -34,12 +34,12 @@ fn check_new_data(seen: &Observations<'_>, findings: &mut Findings) {
             counted(tolerance, "drive")
         ),
     };
-    let lost = seen.status.drives.iter().filter(|drive| drive.state == DriveState::Lost && !drive.replaced);
-    let commands = lost.map(|drive| format!("{} for {}", replace_command(drive), drive.label));
+    let is_lost = |drive: &&Drive| drive.state == DriveState::Lost && !drive.replaced;
+    let failed = || seen.status.drives.iter().filter(|drive| is_lost(drive) || drive.has_failed());
+    let commands = failed().map(|drive| format!("{} for {}", replace_command(drive), drive.label));
     let command = commands.reduce(|first, next| format!("{first}, and {next}"));
     let command = command.unwrap_or_else(|| ADD_DRIVE.to_owned());
-    let with_errors =
-        seen.status.drives.iter().find(|it| it.state == DriveState::Lost && !it.replaced && it.write_errors > 0);
+    let with_errors = failed().find(|drive| drive.write_errors > 0);
     let take_back =
         with_errors.map_or("restart the server".to_owned(), |drive| format!("run `cairn drive clear {}`", drive.id));
     let remedy = format!("Run {command}. If the old disk works again, {take_back} instead.");

@@ -130,7 +130,11 @@ impl FaultVerifier {
                 settled_at = now + EARLY_RECHECK_DELAY;
                 (next_recheck, seen_version) = (next_recheck.min(settled_at), version);
             }
-            if now >= next_recheck {
+            if now >= next_recheck && self.deps.jobs.bytes_per_second(self.deps.clock.elapsed()).is_some() {
+                // Repair is copying data. A bad sector can block its disk for many seconds, and reading it may harm the disk, so
+                // the data that can be read goes first.
+                next_recheck = now + EARLY_RECHECK_DELAY;
+            } else if now >= next_recheck {
                 let count = RECHECKS + RECHECKS_PER_RECOVERY * self.recovered.swap(0, Ordering::Relaxed);
                 after = damage.request_rechecks(after, count);
                 next_recheck = now + if now < settled_at { EARLY_RECHECK_DELAY } else { RECHECK_INTERVAL };

@@ -149,10 +149,7 @@ fn read_only_drives_are_lost_only_if_every_stripe_can_spare_them() {
     let mut cluster = Cluster::new(6, 2, "4+2");
     cluster.read_only = [10, 20].map(DriveId).into();
     (cluster.failed, cluster.margin) = (cluster.read_only.clone(), 1);
-    assert_eq!(
-        cluster.decide(),
-        Decision { changes: Vec::new(), hold_reason: Some(HoldReason::StillNeeded(DriveId(10))) }
-    );
+    assert_eq!(cluster.decide(), Decision { changes: Vec::new(), hold_reason: Some(HoldReason::StillNeeded) });
     cluster.set_liveness(&[6], NodeLiveness::Dead);
     assert_eq!(cluster.step(), [(60, DriveState::Lost), (61, DriveState::Lost)], "they do not delay other repairs");
     (cluster.margin, cluster.rebuilding) = (2, 1);

@@ -390,7 +390,7 @@ impl Disk {
 
     /// Decides the outcome of a mutation from the power state and the fault plan.
     fn change(&mut self, operation: FileOperation, path: &Path) -> io::Result<Outcome> {
-        self.check_power()?;
+        self.check_writable()?;
         self.changes += 1;
         if let Some(left) = &mut self.power_off_after {
             if *left == 0 {
@@ -409,7 +409,7 @@ impl Disk {
     }
 
     fn change_file(&mut self, id: FileId, path: &Path, change: Change) -> io::Result<()> {
-        self.check_power()?;
+        self.check_writable()?;
         let needed = self.inode(id).visible.pages_needed(&change) * PAGE_BYTES;
         if needed > 0 && (self.plan.filled || self.used_bytes() + needed > self.plan.capacity_bytes) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -528,6 +528,11 @@ impl Disk {
         let path = path.to_string_lossy();
         let hit = self.fail_next.iter().position(|(op, end)| *op == operation && path.ends_with(end.as_str()));
         hit.map(|hit| self.fail_next.remove(hit)).is_some()
+    }
+
+    pub fn check_writable(&self) -> io::Result<()> {
+        self.check_power()?;
+        if self.plan.read_only { Err(io::ErrorKind::ReadOnlyFilesystem.into()) } else { Ok(()) }
     }
 
     fn check_power(&self) -> io::Result<()> {

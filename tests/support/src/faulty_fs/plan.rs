@@ -37,6 +37,9 @@ pub struct FaultPlan {
     pub capacity_bytes: u64,
     /// Simulates another program that has filled the disk and takes each block that is freed. No file can be created or grow.
     pub filled: bool,
+    /// Simulates a filesystem that was remounted read-only. Every change and every sync fails, and so does opening a file for
+    /// writing.
+    pub read_only: bool,
     pub device_reads: bool,
     pub punches: bool,
     /// Whether a power failure can leave a hole partly punched. Filesystems punch large holes in several steps.
@@ -56,6 +59,7 @@ impl Default for FaultPlan {
             cache_miss: 0.0,
             capacity_bytes: 1 << 40,
             filled: false,
+            read_only: false,
             device_reads: true,
             punches: true,
             tears_holes: false,

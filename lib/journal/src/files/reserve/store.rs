@@ -22,7 +22,7 @@ use cairn_core::units::MIB;
 use super::allocator::{Allocator, Class, UNIT_BYTES, first_bytes, locate, total_bytes};
 use super::table::{DATA_START, Entry, FILES_MAX, NAME_BYTES_MAX, SLOT_BYTES, Table};
 use super::{RESERVE_FILE, ReserveUsage};
-use crate::files::{File, FileSystem};
+use crate::files::{File, FileSystem, is_read_only};
 
 /// The longest log segment that the reserve accepts. It holds the largest group. The journal responds to the refusal of a longer
 /// segment by creating a short one, whose space can be reused sooner.
@@ -141,7 +141,14 @@ impl Store {
         }
         // Remove the skipped entries from the stored table now. Otherwise a new ordinary file of the same name could be mistaken
         // for the missing prefix after a restart.
-        if orphans { self.change(|writer| self.commit(writer)) } else { Ok(()) }
+        if orphans {
+            match self.change(|writer| self.commit(writer)) {
+                // The other files can still be read, and no new file can be created.
+                Err(error) if is_read_only(&error) => {}
+                committed => committed?,
+            }
+        }
+        Ok(())
     }
 
     pub fn usage(&self) -> ReserveUsage {
