@@ -3,7 +3,7 @@
     target/tmp/clients/venv/bin/python -B benches/aging.py target/release/cairn [COMMITS [NODES]]
 
 A million commits are the default. The first tenth is compared with the last, after the log has reached its limit. Set TMPDIR to a
-tmpfs to avoid waiting for syncs. Exits with 1 if anything grows by a quarter or more.
+tmpfs of 2 GiB: that avoids waiting for syncs, and checkpoints are more frequent on a small drive. Exits with 1 if anything grows by a quarter or more.
 """
 
 import contextlib

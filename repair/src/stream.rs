@@ -218,6 +218,7 @@ impl RepairStream {
         let mut situation = Situation::read(view, accepts_writes, drives.detached(), &to_evacuate)?;
         situation.attached =
             situation.lost.iter().copied().filter(|&drive| crate::is_attached(drives, drive)).collect();
+        situation.readable = &situation.attached & &unavailable.attached_drives;
         situation.unresponsive =
             situation.states.keys().copied().filter(|&it| unavailable.is_unresponsive(it)).collect();
         // Do not rebalance while a drive is unresponsive: it will soon return or be declared lost. Nor during a recovery: nodes

@@ -246,12 +246,12 @@ mod tests {
     }
 
     #[test]
-    fn drain_is_advised_if_a_read_only_drive_may_be_needed() {
+    fn read_only_drive_that_may_be_needed_is_kept_attached() {
         let mut status = cluster(&[1, 2, 3]);
         status.drives[0].problem = Some("I/O error".into());
         for margin in [None, Some(0)] {
             set_verdict(&mut status, SafetyLevel::Unprotected, margin);
-            assert_eq!(check_status(&status).remedies[0].contains("drive drain"), margin.is_none());
+            assert_eq!(check_status(&status).remedies[0].contains("keep it attached"), margin.is_none());
         }
     }
 

@@ -352,12 +352,39 @@ fn drive_that_was_read_only_while_its_node_rejoined_gets_the_log_again() {
             nodes.find(|it| it["id"] == node.id).and_then(|it| it["metadata"]["copies"].as_u64())
         };
         let node = cluster.nodes().remove(2);
-        let drive = cairn_node::drives::dev_layout::path(&cluster.dir(&node), 1);
+        let drive = cluster.dir(&node).join("second");
+        fs::create_dir(&drive).unwrap();
+        assert_eq!(cluster.cli_on(&node, &["drive", "add", drive.to_str().unwrap()]).1, 0);
+        cluster.wait_until("the log is on both drives", TIMEOUT, |status| copies(status, &node) == Some(2));
         for (script, wanted) in [(r#"mount --bind -o ro "$1" "$1""#, 1), (r#"umount "$1""#, 2)] {
             cluster.kill(&cluster.nodes().into_iter().find(|it| it.id == node.id).unwrap());
             shell(script, &drive);
             cluster.restart(&node);
             cluster.wait_until("the log has its copies", TIMEOUT, |status| copies(status, &node) == Some(wanted));
         }
+    });
+}
+
+#[test]
+fn replaced_disk_is_still_copied_if_its_mirror_dies() {
+    run("rescue::replaced_disk_is_still_copied_if_its_mirror_dies", async |home| {
+        let (drives, new) = (disks(home, 1..=2), home.join("new"));
+        let launch = Launch::server(CAIRN, &home.join("state"), &drives);
+        with_one_object(&launch).await;
+        shell(r#"mount --bind -o ro "$1" "$1""#, &drives[0]);
+        let server = launch.start();
+        put(&server, 1).await;
+        cli_ok(&server, &["repair", "pause"]);
+        fs::create_dir(&new).unwrap();
+        cli_ok(&server, &["drive", "replace", drives[0].to_str().unwrap(), new.to_str().unwrap()]);
+        until_status(&server, "the log is on the new drive", |status| status["metadata"]["copies"] == 2).await;
+        server.s3().delete(BUCKET, "1").await.ok();
+        server.kill();
+        fs::remove_dir_all(&drives[1]).unwrap();
+        let server = launch.start();
+        until_node("repair resumes", async || server.cli(&["repair", "resume"]).1 == 0).await;
+        let is_emptied = |status: &Value| drive(status, &drives[0]).is_none_or(|it| it["chunks"] == 0);
+        until_status(&server, "the old drive is emptied", is_emptied).await;
+        assert_eq!(readable(&server, 1).await, [0].into());
     });
 }

@@ -8,7 +8,7 @@ use cairn_core::DriveId;
 use tokio_util::sync::CancellationToken;
 
 pub const MOVE_STATE: &str = "If the disk of the state directory accepts no writes, stop the server, copy that directory to a disk that \
-    works with `cp -a`, and start the server with --state and the new path.";
+    works with `cp -a`, and from then on always start the server with --state and the new path.";
 
 #[derive(Debug, Clone)]
 pub struct ReadOnlyMode {

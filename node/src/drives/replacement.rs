@@ -259,7 +259,7 @@ impl DriveAdder {
             return Err(AddDriveError::Restarting);
         }
         let note = "The server continues on it, and copies the data to it. Keep the old disk attached until `cairn status` says \
-                    that it has no data left, and then remove it with `cairn drive drain`";
+                    that it has no data left, and how to remove it";
         Ok(describe(&dir, None, vec![note.to_owned()]))
     }
 

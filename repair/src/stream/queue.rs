@@ -36,6 +36,8 @@ pub struct Situation {
     pub draining: BTreeSet<DriveId>,
     /// Lost drives that are still attached, such as one that was dropped after write errors.
     pub attached: BTreeSet<DriveId>,
+    /// The `attached` drives from which the last scan could read.
+    pub readable: BTreeSet<DriveId>,
     /// The chunks to move off the `lost` and `draining` drives, according to their ledgers.
     pub backlog: Backlog,
     /// Active drives that accept writes.
@@ -111,7 +113,9 @@ impl Situation {
         let margin = row.shape.geometry.margin(unavailable.clone());
         // If a chunk is damaged, also count on lost drives that are still attached: they may have the only good copy of a block.
         let has_damage = missing.iter().any(|&at| !self.lost.contains(&row.positions[usize::from(at)].drive));
-        let may_be_read = |drive| self.detached.contains(drive) || (has_damage && self.attached.contains(drive));
+        let may_be_read = |drive| {
+            self.detached.contains(drive) || self.readable.contains(drive) || (has_damage && self.attached.contains(drive))
+        };
         let is_gone = |position: &u8| !may_be_read(&row.positions[usize::from(*position)].drive);
         if margin < 0 && !self.losses(stripe, row, unavailable.filter(is_gone)).is_decodable() {
             return None;
