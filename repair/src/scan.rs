@@ -223,6 +223,7 @@ where
                 scanners = scanners_for(&states, &scanners);
                 policy = None;
                 result.unavailable.attached_drives = readable_lost_drives(&states, &input).await;
+                result.unavailable.unwritable_drives = probe::to_evacuate(drives, config);
                 slot.insert(ScanState::new(rows, states, &input)?)
             }
         };

@@ -214,7 +214,9 @@ impl RepairStream {
         let accepts_writes = |drive| drives.get(drive).is_ok_and(|it| it.writable().is_ok());
         let unavailable = status.unavailable();
         let mut to_evacuate = to_evacuate(drives, &self.config);
-        to_evacuate.retain(|drive| !unavailable.is_unresponsive(*drive));
+        // A drive that cannot be read either gets its grace period, so wait until a scan has told the two apart.
+        to_evacuate
+            .retain(|drive| unavailable.unwritable_drives.contains(drive) && !unavailable.is_unresponsive(*drive));
         let mut situation = Situation::read(view, accepts_writes, drives.detached(), &to_evacuate)?;
         situation.attached =
             situation.lost.iter().copied().filter(|&drive| crate::is_attached(drives, drive)).collect();

@@ -185,6 +185,8 @@ endpoints! {
     CLEAR_DRIVE: POST "drives/clear", drive::DriveRequest => OK drive::ClearedDrive, LONG, "cairn:ClearDrive";
     /// Removes a draining or lost drive that has only chunks of unreadable objects left.
     ABANDON_DRIVE: POST "drives/abandon", drive::DriveRequest => OK drain::DrainPlan, LONG, "cairn:AbandonDrive";
+    /// Returns what the filesystem of each drive holds. It reads all stripe rows.
+    GET_DRIVE_USAGE: GET "drives/usage", Empty => OK drive::DriveReports, LONG, "cairn:GetDriveUsage";
     /// Returns the scrub progress of every drive.
     GET_SCRUB: GET "scrub", Empty => OK drive::DriveReports, SHORT, "cairn:GetScrub";
     /// Starts a scrub pass.
@@ -370,8 +372,6 @@ endpoints! {
     GET_CLIENTS: GET "usage/clients", clients::ClientsRequest => OK clients::Clients, SHORT, "cairn:GetTrace";
     /// Returns a page of a scan of the used space in the buckets whose history the caller may list. Without permission for this action, the names of other users are hidden.
     GET_SPACE: GET "usage/space", space::SpaceRequest => OK space::SpacePage, SHORT, "cairn:GetSpace";
-    /// Returns what the filesystem of each drive holds. It reads all stripe rows.
-    GET_DRIVE_USAGE: GET "drives/usage", Empty => OK drive::DriveReports, LONG, "cairn:GetDriveUsage";
     /// Returns the settings, drives, recent log lines and metrics of one node, without secrets and object names.
     GET_REPORT: GET "report", report::ReportRequest => OK report::ReportFiles, SHORT, "cairn:GetReport";
     /// Returns the S3 traffic of all nodes over a range of time, and the space of their drives.

@@ -41,6 +41,8 @@ pub struct Unavailable {
     pub damaged: DamagedChunks,
     /// The lost drives that accept no writes but can still be read.
     pub(crate) attached_drives: BTreeSet<DriveId>,
+    /// The drives that accepted no writes when the scan began. Unless they are unresponsive, it could still read from them.
+    pub(crate) unwritable_drives: BTreeSet<DriveId>,
     pub(crate) truncated: bool,
     /// The size of the extents whose copy in the external backup is lost.
     pub lost_pack_bytes: u64,

@@ -114,7 +114,9 @@ impl Situation {
         // If a chunk is damaged, also count on lost drives that are still attached: they may have the only good copy of a block.
         let has_damage = missing.iter().any(|&at| !self.lost.contains(&row.positions[usize::from(at)].drive));
         let may_be_read = |drive| {
-            self.detached.contains(drive) || self.readable.contains(drive) || (has_damage && self.attached.contains(drive))
+            self.detached.contains(drive)
+                || self.readable.contains(drive)
+                || (has_damage && self.attached.contains(drive))
         };
         let is_gone = |position: &u8| !may_be_read(&row.positions[usize::from(*position)].drive);
         if margin < 0 && !self.losses(stripe, row, unavailable.filter(is_gone)).is_decodable() {

@@ -129,6 +129,8 @@ fn read_only_drive_is_rebuilt_and_stays_lost_until_it_accepts_writes() {
             cluster.rows().values().flat_map(|row| &row.positions).all(|placed| placed.drive != DriveId(3))
         };
         cluster.until(&daemon, "rebuilt", |cluster, _| is_rebuilt(cluster)).await;
+        assert_eq!(cluster.state(3), Active, "the evacuation does not wait for the grace period");
+        cluster.until(&daemon, "the drive is lost", |cluster, _| cluster.state(3) == Lost).await;
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(cluster.state(3), Lost);
         cluster.set_fault(&[3], None);
