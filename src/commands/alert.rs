@@ -63,7 +63,7 @@ pub enum AlertCommand {
 pub struct AddArgs {
     /// The receiver's URL, or - to read it from standard input
     url: String,
-    /// A name for the alert [default: that of the format]
+    /// A name for the alert [default: that of the format, with a number if it is taken]
     #[arg(long)]
     name: Option<String>,
     /// The form of the messages [default: ntfy or slack if the host has that word in its name, otherwise json]

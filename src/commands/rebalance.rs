@@ -72,7 +72,12 @@ pub async fn run(command: RebalanceCommand) -> anyhow::Result<()> {
             client.call(endpoints::CONTROL_REPAIR, &RepairCommand::StartRebalance).await?;
             let result = if wait {
                 wait_until_done(&client).await?;
-                "The rebalance has finished or was stopped"
+                match fetch_plan(&client).await?.chunks_moving {
+                    0 => "The rebalance has finished",
+                    _ => {
+                        "The rebalance was stopped before all data had moved: `cairn rebalance plan` shows what is left"
+                    }
+                }
             } else {
                 "The rebalance has started: `cairn repair status` shows its progress, and `cairn rebalance stop` stops it"
             };
@@ -92,17 +97,22 @@ pub async fn run(command: RebalanceCommand) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fetches all pages of the plan and prints their sum.
 async fn print_plan(client: &Client, json: bool) -> anyhow::Result<RebalancePlan> {
+    let plan = fetch_plan(client).await?;
+    output::print(json, &TimedPlan { plan: &plan, seconds: plan.seconds() }, render(&plan))?;
+    if !json {
+        suggest_more_parity(client).await;
+    }
+    Ok(plan)
+}
+
+/// Returns the sum of all pages of the plan.
+async fn fetch_plan(client: &Client) -> anyhow::Result<RebalancePlan> {
     let mut plan = RebalancePlan::default();
     loop {
         let request = RebalanceRequest { after: plan.next.take() };
         plan.merge(client.call(endpoints::PLAN_REBALANCE, &request).await?);
         if plan.next.is_none() {
-            output::print(json, &TimedPlan { plan: &plan, seconds: plan.seconds() }, render(&plan))?;
-            if !json {
-                suggest_more_parity(client).await;
-            }
             return Ok(plan);
         }
     }

@@ -140,7 +140,8 @@ pub async fn run(ReportArgs { mut drives, output, connection }: ReportArgs) -> a
     let path = output.unwrap_or_else(|| format!("cairn-report-{}.tar.gz", now.as_millis() / 1000).into());
     report.write(&path, now).with_context(|| format!("cannot create {}", path.display()))?;
     let text = format!(
-        "wrote {}\nIt has no secrets and no object names. It does name hosts, drives, buckets and targets.\n",
+        "wrote {}\nIt has no secrets and no object names. It does name hosts, drives, buckets and targets.\n\
+         Attach it to an issue at the site from which you got Cairn's source. For a vulnerability, see SECURITY.md there.\n",
         path.display()
     );
     let files = Vec::from_iter(report.files.keys());

@@ -175,8 +175,7 @@ fn add_objects(text: &mut Text, status: &ClusterStatus) {
 
 fn add_stored(text: &mut Text, status: &ClusterStatus) {
     let stored = &status.stored;
-    let objects = counted(stored.objects, "object");
-    let mut parts = vec![format!("{} in {objects}, {}", bytes(stored.bytes), counted(stored.buckets, "bucket"))];
+    let mut parts = vec![capacity::stored(stored)];
     if stored.compression_saved_bytes > 0 {
         parts.push(format!("compression saves {}", bytes(stored.compression_saved_bytes)));
     }

@@ -60,6 +60,10 @@ async fn message_waits_for_its_receiver_and_the_url_stays_secret() {
     let server = Launch::dev(CAIRN, home.path()).args(FAST_BACKUPS).args(&["--drives", "3"]).start();
     server.s3().make_bucket("films").await.ok();
     let receiver = Receiver::add(|args| server.cli(args));
+    assert!(server.cli_refused(&["alert", "add", &receiver.url, "--format=ntfy"]).contains("ntfy exists"));
+    assert!(server.cli(&["alert", "add", &format!("{}2", receiver.url), "--format=ntfy"]).0.contains("ntfy-2"));
+    assert_eq!(server.cli(&["alert", "rm", "ntfy-2", "--yes"]).1, 0);
+    receiver.bodies.lock().clear();
     receiver.status.store(500, Ordering::Relaxed);
     assert_eq!(server.cli(&["alert", "add", &receiver.url, "--name", "refused"]).1, 1);
     assert!(!server.cli(&["alert", "ls"]).0.contains("refused"));

@@ -126,6 +126,66 @@ fn run(name: &str, test: impl AsyncFnOnce(&Path)) {
     in_mount_namespace(name, |home| tokio::runtime::Runtime::new().unwrap().block_on(test(home)));
 }
 
+/// Fills a disk with a bucket that has a week of history, and returns the number of objects.
+async fn fill_with_history(home: &Path) -> (Server, u64) {
+    let server = start_with_objects(home, 250, 0).await;
+    paste(&server, &format!("cairn bucket history {BUCKET} --window 7d")).await;
+    let mut count = 0;
+    while put(&server.s3(), count).await {
+        count += 1;
+    }
+    (server, count)
+}
+
+async fn delete_all(server: &Server, count: u64) {
+    for number in 0..count {
+        server.s3().delete(BUCKET, &number.to_string()).await.ok();
+    }
+}
+
+/// Waits until the status blames `kind` for the full disk, and returns the command that it then advises.
+async fn advice_for(server: &Server, kind: &str, words: &str) -> String {
+    status_when(server, |status| status["capacity"]["largest"]["kind"] == kind).await;
+    printed(&server.cli(&["status"]).0, words)
+}
+
+async fn until_writes_resume(server: &Server) {
+    until_node("writes resume", async || put(&server.s3(), 0).await).await;
+}
+
+#[test]
+fn advice_for_a_disk_that_history_has_filled_works() {
+    run("growing::advice_for_a_disk_that_history_has_filled_works", async |home| {
+        let (server, count) = fill_with_history(home).await;
+        let before_deleting = advice_for(&server, "objects_with_history", "cairn bucket history").await;
+        paste(&server, &format!("cairn snapshot add {BUCKET} full")).await;
+        delete_all(&server, count).await;
+        let total = paste(&server, "cairn du").await;
+        let total = Vec::from_iter(total.split("(total)").nth(1).unwrap().split_whitespace().take(2)).join(" ");
+        let text = server.cli(&["status"]).0;
+        assert!(text.contains(&format!("{total} in 0 objects")) && !text.contains("delete objects"), "{text}");
+
+        let command = advice_for(&server, "guaranteed_history", "cairn bucket history").await;
+        assert_eq!(command, before_deleting);
+        paste(&server, &command).await;
+        paste(&server, &advice_for(&server, "snapshots", "cairn snapshot rm").await.replace("NAME", "full")).await;
+        until_writes_resume(&server).await;
+    });
+}
+
+#[test]
+fn advice_for_a_disk_that_a_deleted_bucket_has_filled_works() {
+    run("growing::advice_for_a_disk_that_a_deleted_bucket_has_filled_works", async |home| {
+        let (server, count) = fill_with_history(home).await;
+        delete_all(&server, count).await;
+        paste(&server, &format!("cairn bucket rm {BUCKET} --yes")).await;
+        let command = advice_for(&server, "deleted_bucket", "cairn bucket purge-history").await;
+        paste(&server, &format!("{command} --yes")).await;
+        server.s3().make_bucket(BUCKET).await.ok();
+        until_writes_resume(&server).await;
+    });
+}
+
 #[test]
 fn garbage_alone_does_not_make_a_disk_full() {
     run("growing::garbage_alone_does_not_make_a_disk_full", async |home| {

@@ -105,7 +105,7 @@ def test_backup_and_alert_are_set_up_in_the_console(server, tab):
     expect_message("test", "This is a test")
     server.shell("cairn backup status --wait")
     tab.reload()
-    for risk, state in zip(risks, ["Partly", "Protected", "Protected"]):
+    for risk, state in zip(risks, ["Partly", "Partly", "Protected"]):
         expect(tab.row(risk)).to_contain_text(state)
     assert "secret-topic" not in tab.content() and key not in tab.content()
 

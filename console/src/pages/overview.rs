@@ -96,7 +96,7 @@ fn stats(status: &ClusterStatus, history: Option<&MetricsHistory>) -> Markup {
     let transferred = if now.seconds == 0 { "no sample yet".to_owned() } else { format!("{transferred} transferred") };
     html! {
         div.stats {
-            (ui::stat("Stored", bytes(stored.bytes), buckets))
+            (ui::stat("Stored", bytes(stored.total_bytes()), buckets))
             @if let Some(usable) = usable_bytes(status) { (ui::stat("Usable", bytes(usable), "left for new objects")) }
             (ui::stat("Objects", ui::number(stored.objects), versions))
             (ui::stat("Active drives", format!("{working} of {}", status.drives.len()), nodes))

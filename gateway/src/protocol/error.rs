@@ -416,7 +416,7 @@ fn slow_down(message: &str, retry_after: Duration) -> S3Error {
 
 /// 507, because repeating the request does not help until space is freed.
 fn insufficient_capacity() -> S3Error {
-    let message = "The storage drives are full. Reads and deletes still work; delete objects or add drives.";
+    let message = "The storage drives are full. Reads and deletes still work. `cairn status` says how to free space.";
     custom_error(StatusCode::INSUFFICIENT_STORAGE, "InsufficientCapacity", message.into())
 }
 

@@ -39,14 +39,31 @@ pub(super) async fn list(monitor: Arc<Monitor>, _: Empty) -> Result<Alerts> {
     Ok(Alerts { alerts: monitor.describe(&settings), thresholds: thresholds.into() })
 }
 
+/// The name of the format, followed by a number if that is taken. The host is not used, because it can be a part of the secret. If the
+/// same alert exists already, this is its name, so that a repeated command does not cause duplicate messages.
+fn default_name(monitor: &Monitor, settings: &AlertSettingsRow, format: AlertFormat, url: &str) -> String {
+    for (name, encrypted) in &settings.alerts {
+        let receiver = monitor.targets.decrypt_alert::<Receiver>(name, encrypted);
+        if receiver.is_ok_and(|receiver| receiver.format == format && receiver.webhook.url == url) {
+            return name.clone();
+        }
+    }
+    let (mut name, mut number) = (format.to_string(), 1);
+    while settings.alerts.contains_key(&name) {
+        number += 1;
+        name = format!("{format}-{number}");
+    }
+    name
+}
+
 pub(super) async fn add(monitor: Arc<Monitor>, request: AddAlertRequest) -> Result<Alert> {
     let AddAlertRequest { url, name, format, token, ca_pem } = request;
     let host = url.split('/').nth(2).unwrap_or_default();
     let guessed = [AlertFormat::Ntfy, AlertFormat::Slack].into_iter().find(|format| host.contains(&format.to_string()));
     let format = format.or(guessed).unwrap_or(AlertFormat::Json);
-    let name = name.unwrap_or_else(|| format.to_string());
-    validate_target_name(&name).map_err(|rule| invalid(format_args!("an alert is named like a target: {rule}")))?;
     let mut settings = settings_to_change(&monitor).await?;
+    let name = name.unwrap_or_else(|| default_name(&monitor, &settings, format, &url));
+    validate_target_name(&name).map_err(|rule| invalid(format_args!("an alert is named like a target: {rule}")))?;
     let webhook = TargetSettings { url, token, ca_pem, ..TargetSettings::default() };
     let receiver =
         Receiver { format, webhook, earlier_events: Some(security_events(&monitor)?.count).filter(|count| *count > 0) };

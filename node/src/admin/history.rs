@@ -169,6 +169,7 @@ fn describe_snapshot(bucket: (BucketId, &BucketName), snapshot: (LogIndex, Strin
         alias: alias(bucket, Moment::Snapshot(name.clone()), index),
         protected: row.protected,
         scheduled: name.starts_with(SCHEDULED_PREFIX),
+        expires_ms: row.expiry().map(|time| time.as_millis()),
         name,
     }
 }

@@ -30,7 +30,7 @@ impl FullnessLog {
         let (path, free_mib) = (path.display(), health.available_bytes >> 20);
         match fullness {
             Fullness::Full => {
-                tracing::error!(%path, used_percent, free_mib, "drive is full: delete objects or add drives")
+                tracing::error!(%path, used_percent, free_mib, "drive is full; `cairn status` says how to free space")
             }
             Fullness::NearlyFull => tracing::warn!(%path, used_percent, free_mib, "drive is nearly full"),
             Fullness::Normal => tracing::info!(%path, used_percent, free_mib, "drive has free space again"),

@@ -32,6 +32,15 @@ fn class(operation: &str) -> Count {
     }
 }
 
+/// Whether the response only says that a bucket lacks a setting, such as a policy. S3 has no other way to ask that, and the console
+/// asks it for every setting.
+fn is_absent_setting(request: &CompletedRequest) -> bool {
+    let operation = request.operation.unwrap_or_default();
+    let reads_setting = operation.starts_with("GetBucket")
+        || matches!(operation, "GetObjectLockConfiguration" | "GetPublicAccessBlock");
+    reads_setting && request.status == 404 && request.bucket.is_some()
+}
+
 impl Counters {
     fn add(&self, count: Count, amount: u64) {
         if amount > 0 {
@@ -51,7 +60,7 @@ impl TrafficCounter for Counters {
     fn count(&self, request: &CompletedRequest) {
         let operation = request.operation.unwrap_or_default();
         self.add(class(operation), 1);
-        self.add(Count::ClientErrors, u64::from((400..500).contains(&request.status)));
+        self.add(Count::ClientErrors, u64::from((400..500).contains(&request.status) && !is_absent_setting(request)));
         self.add(Count::ServerErrors, u64::from(request.status >= 500));
         self.add(Count::ReceivedBytes, request.received_bytes);
         // The response to a HEAD request declares the size of the object, but has no body.
@@ -68,6 +77,21 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn absent_setting_is_no_error_unless_the_bucket_is_absent_too() {
+        let request = |operation, bucket| CompletedRequest {
+            operation: Some(operation),
+            bucket,
+            status: 404,
+            latency: Duration::ZERO,
+            received_bytes: 0,
+            sent_bytes: 0,
+        };
+        let bucket = Some(cairn_core::BucketId(1));
+        let requests = [request("GetBucketCors", bucket), request("GetBucketCors", None), request("GetObject", bucket)];
+        assert_eq!(requests.each_ref().map(is_absent_setting), [true, false, false]);
+    }
 
     #[test]
     fn each_request_is_counted_once_by_class_and_status() {

@@ -1,5 +1,7 @@
 //! The capacity part of the status: which drives are full or nearly full, and which jobs that blocks.
 
+mod holders;
+
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness};
@@ -61,7 +63,8 @@ pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &S
         }
     }
     let state = if full_nodes.is_empty() { fullest } else { Fullness::Full };
-    status.capacity = Capacity { state, data_refused, full_nodes, drives };
+    let largest = if state == Fullness::Normal { None } else { holders::largest(rows, status)? };
+    status.capacity = Capacity { state, data_refused, full_nodes, drives, largest };
     Ok(())
 }
 

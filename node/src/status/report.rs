@@ -218,11 +218,13 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
         total.objects += ledger.objects;
         total.versions += ledger.versions;
         total.bytes = total.bytes.saturating_add(ledger.bytes);
+        let uploads = BucketUploadsRow::get(rows, &id)?.unwrap_or_default();
+        total.upload_bytes = total.upload_bytes.saturating_add(uploads.bytes);
         let Some(row) = BucketRow::get(rows, &id)? else { continue };
         let has_history = HistoryRow::get(rows, &id)?.is_some_and(|history| history.configured().is_some());
         total.buckets_with_undo += u64::from(has_history || row.versioning == bucket::Versioning::Enabled);
         let Some(quota) = row.quota else { continue };
-        let usage = bucket::Usage::of(&ledger, &BucketUploadsRow::get(rows, &id)?.unwrap_or_default());
+        let usage = bucket::Usage::of(&ledger, &uploads);
         let is_near = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used >= limit - limit / 10);
         total.quotas += 1;
         total.quotas_nearly_full +=
@@ -230,6 +232,7 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
     }
     HistoryRow::scan(rows, &[Table::History as u8], |_, history| {
         total.history_bytes = total.history_bytes.saturating_add(history.bytes());
+        total.past_bytes = total.past_bytes.saturating_add(history.past_bytes);
         total.history_limits_reached += u64::from(history.is_at_limit() && !history.deleted);
         ControlFlow::Continue(())
     })?;

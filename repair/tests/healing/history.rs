@@ -291,6 +291,25 @@ fn interrupted_rewind_resumes_within_a_full_quota_and_can_be_undone() {
 }
 
 #[test]
+fn snapshot_before_a_rewind_is_deleted_after_a_week() {
+    run(async |cluster| {
+        configure(cluster, NO_WINDOW).await;
+        let good = snapshot(cluster, "good").await;
+        start_rewind(cluster, good.index).await;
+        finish_with_many_daemons(cluster, cluster.bucket).await;
+        let snapshots = || query::snapshots(&cluster.client.read_stale(), cluster.bucket).unwrap();
+        // Skip most of the week, in which only sessions would be renewed.
+        tokio::time::advance(Duration::from_secs(7 * DAY - 600)).await;
+        let daemon = cluster.daemon().await;
+        sleep(Duration::from_secs(300)).await;
+        assert_eq!(snapshots().len(), 2);
+        until(cluster, "the snapshot expires", || snapshots().len() == 1).await;
+        assert_eq!(snapshots()[0].1, "good");
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
 fn interrupted_fork_resumes_writes_no_chunk_and_outlives_its_source() {
     run(async |cluster| {
         configure(cluster, NO_WINDOW).await;

@@ -10,6 +10,7 @@
 
 mod job;
 mod schedule;
+mod undo;
 mod worker;
 
 use cairn_jobs::{Runner, catalog};

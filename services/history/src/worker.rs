@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::job;
 use crate::schedule::Schedules;
+use crate::undo::UndoSnapshots;
 
 /// The shortest time between two scans.
 const JOB_INTERVAL: Duration = Duration::from_millis(150);
@@ -44,13 +45,16 @@ enum Task {
     Job(BucketId),
     Expire(BucketId),
     Schedule(BucketId),
+    ExpireUndo(BucketId),
     ExpireTokens,
 }
 
 impl Task {
     fn bucket(&self) -> Option<BucketId> {
         match *self {
-            Self::Job(bucket) | Self::Expire(bucket) | Self::Schedule(bucket) => Some(bucket),
+            Self::Job(bucket) | Self::Expire(bucket) | Self::Schedule(bucket) | Self::ExpireUndo(bucket) => {
+                Some(bucket)
+            }
             Self::ExpireTokens => None,
         }
     }
@@ -79,6 +83,7 @@ pub(crate) struct HistoryWorker {
     /// The tasks that have failed, and when they are retried.
     postponed: BTreeMap<Task, Instant>,
     schedules: Schedules,
+    undo_snapshots: UndoSnapshots,
     was_low_on_space: bool,
     /// `None` before the first scan.
     next_scan: Option<Instant>,
@@ -168,6 +173,7 @@ impl HistoryWorker {
             queue: RoundRobin::default(),
             postponed: BTreeMap::new(),
             schedules: Schedules::default(),
+            undo_snapshots: UndoSnapshots::default(),
             was_low_on_space: false,
             next_scan: None,
         }
@@ -200,6 +206,8 @@ impl HistoryWorker {
                     due.tasks.extend(expires.then_some(Task::Expire(bucket)));
                     let is_scheduled = self.schedules.may_be_due(&known, &view, bucket, &history, now)?;
                     due.tasks.extend(is_scheduled.then_some(Task::Schedule(bucket)));
+                    let is_unchecked = self.undo_snapshots.may_be_due(bucket, &history, confirmed);
+                    due.tasks.extend(is_unchecked.then_some(Task::ExpireUndo(bucket)));
                     Ok(())
                 };
                 due.full_pages = for_each_bucket(&view, visit).await?;
@@ -219,14 +227,15 @@ impl HistoryWorker {
     /// Returns whether the task needs another step.
     async fn advance(&mut self, task: Task, low_on_space: bool) -> Result<bool, RepairError> {
         let view = self.client().read().await?;
-        let now = self.client().applied_time();
+        let (now, confirmed) = (self.client().applied_time(), self.client().confirmed_time());
         let on = |bucket, changes: Vec<_>| changes.into_iter().map(|it| Operation::History(bucket, it)).collect();
         let operations: Vec<Operation> = match task {
             Task::Job(bucket) => on(bucket, job::next_step(&view, bucket)?),
             Task::Expire(bucket) => on(bucket, vec![HistoryChange::Expire { low_on_space }; EXPIRIES_PER_STEP]),
             Task::Schedule(bucket) => on(bucket, self.schedules.next_step(&view, bucket, now)?),
+            Task::ExpireUndo(bucket) => on(bucket, self.undo_snapshots.next_step(&view, bucket, confirmed)?),
             Task::ExpireTokens => {
-                let keys = expired_tokens(&view, self.client().confirmed_time(), TOKENS_PER_STEP)?;
+                let keys = expired_tokens(&view, confirmed, TOKENS_PER_STEP)?;
                 (!keys.is_empty()).then_some(Operation::ExpireCommitTokens(keys)).into_iter().collect()
             }
         };

@@ -8,7 +8,8 @@ use cairn_admin_api::api::history::{
 };
 use cairn_admin_api::client::Client;
 use cairn_admin_api::endpoints;
-use cairn_admin_api::format::{bytes, counted, counted_phrase};
+use cairn_admin_api::format::{bytes, counted, counted_phrase, timestamp};
+use cairn_core::WallTime;
 use clap::Args;
 
 use super::{MOMENTS, describe_key, parse_moment};
@@ -175,6 +176,10 @@ async fn report(
         let prefix = format!(" --prefix '{}'", output::escape(&job.prefix).replace('\'', r"'\''"));
         let prefix = if job.prefix.is_empty() { "" } else { &prefix };
         text.line(format!("To undo it: cairn bucket rewind {bucket} --to {undo}{prefix}"));
+        text.line(match job.undo_expires_ms {
+            Some(time) => format!("That snapshot expires at {}.", timestamp(WallTime(time))),
+            None => "That snapshot does not expire, so delete it when you have checked the result.".to_owned(),
+        });
     }
     output::print(json, &job, text.into())?;
     Ok(output::exit_code(!wait || (job.state == HistoryJobState::Finished && job.refused == 0)))

@@ -85,10 +85,11 @@ pub async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
         }
         SnapshotCommand::Ls { bucket, connection } => {
             let snapshots = connection.client()?.call(endpoints::LIST_SNAPSHOTS, &BucketRequest { bucket }).await?;
-            let mut table = Table::new(&["SNAPSHOT", "CREATED", "PROTECTED", "ALIAS"]);
+            let mut table = Table::new(&["SNAPSHOT", "CREATED", "PROTECTED", "ALIAS", "EXPIRES"]);
             for it in &snapshots {
                 let protected = if it.protected { "yes" } else { "no" };
-                table.row(&[&it.name, &timestamp(WallTime(it.at.time_ms)), protected, &it.alias]);
+                let expires = output::or_dash(it.expires_ms.map(|time| timestamp(WallTime(time))));
+                table.row(&[&it.name, &timestamp(WallTime(it.at.time_ms)), protected, &it.alias, &expires]);
             }
             output::print(connection.json, &snapshots, table.render_or("there are no snapshots"))?;
         }

@@ -217,6 +217,8 @@ pub struct BucketSnapshot {
     pub protected: bool,
     /// Whether the schedule created it, and will delete it.
     pub scheduled: bool,
+    /// When it will be deleted, in milliseconds since the Unix epoch. Only the snapshot that was taken before a rewind expires.
+    pub expires_ms: Option<u64>,
 }
 
 /// Selects a page of the keys whose current object differs between two moments.
@@ -431,6 +433,8 @@ pub struct HistoryJob {
     pub prefix: String,
     /// The snapshot that was taken before this rewind. To undo the rewind, rewind to that snapshot.
     pub undo: Option<String>,
+    /// When that snapshot will be deleted, in milliseconds since the Unix epoch; null if it does not expire.
+    pub undo_expires_ms: Option<u64>,
     /// When it started, in milliseconds since the Unix epoch.
     pub started_ms: u64,
     /// The number of keys that a rewind has restored or deleted, or of versions that a fork has copied.

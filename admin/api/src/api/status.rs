@@ -178,6 +178,12 @@ pub struct Usage {
     pub quotas_nearly_full: u64,
     /// The space that the history of all buckets holds, including deleted ones.
     pub history_bytes: u64,
+    /// The part of `history_bytes` that removed and overwritten versions take.
+    #[serde(default)]
+    pub past_bytes: u64,
+    /// The size of the parts of unfinished multipart uploads.
+    #[serde(default)]
+    pub upload_bytes: u64,
     /// The number of buckets whose history has reached its limit, so that writes are refused.
     pub history_limits_reached: u64,
     /// The number of running rewinds and forks.
@@ -199,6 +205,52 @@ pub struct Capacity {
     pub full_nodes: Vec<String>,
     /// The active, reachable drives, fullest first.
     pub drives: Vec<DriveCapacity>,
+    /// The largest thing whose space an operator can release. Null unless a drive is full or nearly full.
+    #[serde(default)]
+    pub largest: Option<SpaceHolder>,
+}
+
+/// Something that holds space on the drives.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SpaceHolder {
+    /// What it is, which decides how it is released.
+    pub kind: HolderKind,
+    /// Its bucket, or an empty string if it belongs to none.
+    pub bucket: String,
+    /// Its size, without parity.
+    pub bytes: u64,
+}
+
+/// What holds space.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum HolderKind {
+    /// The objects of a bucket, whose deletion frees their space.
+    #[default]
+    Objects,
+    /// The objects of a bucket that keeps what is deleted, in its guaranteed history or in snapshots.
+    ObjectsWithHistory,
+    /// The current and old versions of a bucket.
+    Versions,
+    /// The parts of unfinished multipart uploads.
+    Uploads,
+    /// History that is kept even on full drives.
+    GuaranteedHistory,
+    /// History in a bucket with snapshots, which keep it regardless of its age.
+    Snapshots,
+    /// History that is discarded when the drives are full.
+    History,
+    /// The history of a bucket that was deleted.
+    DeletedBucket,
+    /// History that a site keeps because it is, or was, paired with another one.
+    PairedHistory,
+    /// Deleted data that the restore window of the external backup needs.
+    BackupWindow,
+    /// Deleted data that is kept until a recovery is finished.
+    Recovery,
+    /// A kind that a later release has added.
+    #[serde(other)]
+    Other,
 }
 
 /// How full a drive or the cluster is.
@@ -285,6 +337,13 @@ impl ClusterStatus {
     /// The recovery that an operator has yet to finish. No space is freed meanwhile.
     pub fn unfinished_recovery(&self) -> Option<&Recovery> {
         self.recovery.as_ref().filter(|recovery| recovery.finished.is_none())
+    }
+}
+
+impl Usage {
+    /// The total that `cairn du` shows: all versions, history and unfinished uploads.
+    pub fn total_bytes(&self) -> u64 {
+        self.bytes.saturating_add(self.past_bytes).saturating_add(self.upload_bytes)
     }
 }
 

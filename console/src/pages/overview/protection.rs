@@ -64,10 +64,10 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
         }
         tr {
             td { "A mistake" }
-            td { (badge(window.is_some() || stored.buckets_with_undo == stored.buckets.max(1), stored.buckets_with_undo > 0)) }
+            td { (badge(stored.buckets_with_undo == stored.buckets.max(1), window.is_some() || stored.buckets_with_undo > 0)) }
             td {
                 "Versioning or history is on for " (stored.buckets_with_undo) " of " (counted(stored.buckets, "bucket")) "."
-                @if let Some(seconds) = window { " The restore window is " (duration::elapsed(seconds)) "." }
+                @if let Some(seconds) = window { " The restore window is " (duration::elapsed(seconds)) ", but a restore replaces all buckets." }
             }
         }
         tr {
@@ -156,7 +156,7 @@ pub async fn alerts_dialog(_: &Context<'_>) -> Result<Reply> {
     let fields = html! {
         (Field::secret("url", "URL").required().help("It gets a test message now, and is not shown again."))
         (Field::select("format", "Format", formats))
-        (Field::text("name", "Name").help("The default is the name of the format."))
+        (Field::text("name", "Name").help("The default is the name of the format, with a number if that is taken."))
     };
     Ok(Reply::dialog("Add an alert", Form::new(url!("alerts"), "Add the alert", command).fields(fields)))
 }

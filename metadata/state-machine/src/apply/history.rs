@@ -56,7 +56,7 @@ pub(crate) fn change(
             check_configured(rows, bucket, *administrator)?;
             let index = readable_or_now(rows, context, bucket, index.or(row.round))?;
             migration::check_outside(rows, bucket, index)?;
-            let row = SnapshotRow { created: context.time.into(), protected: *protected, payers };
+            let row = SnapshotRow { created: context.time.into(), protected: *protected, payers, lifetime: None };
             add_snapshot(rows, (bucket, index, name), row, *administrator || *scheduled)?;
             Ok(Outcome::SnapshotCreated(index))
         }

@@ -40,6 +40,9 @@ pub const SCHEDULED_PREFIX: &str = "auto-";
 /// The snapshot that undoes a rewind has this prefix, followed by its index.
 pub const UNDO_PREFIX: &str = "before-rewind-";
 
+/// The snapshot that undoes a rewind is kept for the bucket's window, but at least for this long: seven days.
+pub const UNDO_SECONDS_MIN: u64 = 7 * 86_400;
+
 /// Above this size, the change rows that history no longer needs are removed before their retention ends.
 pub const FEED_BYTES_MAX: u64 = 1 << 30;
 
@@ -437,11 +440,24 @@ pub struct SnapshotRow {
     pub protected: bool,
     #[n(2)]
     pub payers: Option<HistoryPayers>,
+    /// The seconds after which the snapshot is deleted. From version 13 on, the snapshot that undoes a rewind has a lifetime.
+    #[n(3)]
+    pub lifetime: Option<u64>,
 }
 
 impl SnapshotRow {
     /// The bytes that a snapshot counts against quotas, for this row and the row of its name together.
     pub const BYTES: u64 = 192;
+
+    /// Whether the lifetime has ended. `index` is the snapshot's, and `now` the confirmed time.
+    pub fn has_expired(&self, index: LogIndex, clock: &ClockRow, now: WallTime) -> bool {
+        self.lifetime.is_some_and(|lifetime| is_older(clock.period_start(self.created, index), lifetime, now))
+    }
+
+    /// When the lifetime ends, for display.
+    pub fn expiry(&self) -> Option<WallTime> {
+        Some(WallTime(self.created.displayed().0.saturating_add(self.lifetime?.saturating_mul(1000))))
+    }
 }
 
 /// Returns what is wrong with a snapshot name. A valid name fits in a bucket alias, and cannot be read as a time or an index.

@@ -346,7 +346,7 @@ fn every_checker_can_fail() {
         (
             "jobs_hold_their_pins",
             Box::new(|rows| {
-                let pin = SnapshotRow { created: WallTime(0).into(), protected: false, payers: None };
+                let pin = SnapshotRow { created: WallTime(0).into(), protected: false, payers: None, lifetime: None };
                 put(rows, &(BUCKET, LogIndex(3), "job--1".into()), pin);
             }),
         ),

@@ -15,7 +15,7 @@ use cairn_metadata::query;
 use cairn_state_machine::operation::HistoryChange;
 use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::BucketRow;
-use cairn_state_machine::rows::history::SnapshotNameRow;
+use cairn_state_machine::rows::history::SnapshotRow;
 use cairn_state_machine::rows::job::{JobKind, JobRow, JobState};
 use cairn_state_machine::{Outcome, Row};
 use tokio::time::Instant;
@@ -39,7 +39,8 @@ pub(super) fn describe(scope: &Scope, bucket: BucketId) -> Result<Option<History
         JobState::Cancelled => HistoryJobState::Cancelled,
     };
     let undo = job.undo_snapshot();
-    let undo_row = undo.clone().map(|name| SnapshotNameRow::get(&scope.view, &(bucket, name))).transpose()?.flatten();
+    let undo_row =
+        undo.clone().map(|name| SnapshotRow::get(&scope.view, &(bucket, job.id.index, name))).transpose()?.flatten();
     let shows_keys = scope.caller.authorize_bucket(action::READ_HISTORY, &row).is_ok()
         && scope.authorize_listing(&row, &prefix).is_ok();
     let awaits_recovery = job.awaits_recovery(&scope.view)?;
@@ -54,6 +55,7 @@ pub(super) fn describe(scope: &Scope, bucket: BucketId) -> Result<Option<History
         source_index: job.index.0,
         prefix,
         undo: undo.filter(|_| undo_row.is_some()),
+        undo_expires_ms: undo_row.and_then(|row| row.expiry()).map(|time| time.as_millis()),
         started_ms: job.started.as_millis(),
         done: job.counts.written + job.counts.deleted,
         skipped: job.counts.skipped,

@@ -39,6 +39,7 @@ fn row(cx: &Context<'_>, bucket: &str, snapshot: &BucketSnapshot) -> Markup {
                 @if cx.may(READ_HISTORY) { a href=(link("objects")) { (ui::text(name)) } } @else { (ui::text(name)) }
                 @if snapshot.protected { (ui::badge(Tone::Info, "Protected")) }
                 @if snapshot.scheduled { (ui::badge(Tone::Neutral, "Scheduled")) }
+                @if let Some(time) = snapshot.expires_ms { span.muted { "Expires: " (ui::time(time)) } }
             } }
             td.wide.muted { (ui::time(snapshot.at.time_ms)) }
             td.row-actions {

@@ -17,10 +17,11 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{bucket, capacity, migration, object};
 use crate::arithmetic::Arithmetic;
+use crate::batch::RELEASE_0_4_VERSION;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::{BucketRow, Versioning};
 use crate::rows::config::{BucketConfigRow, ConfigKind};
-use crate::rows::history::{SnapshotRow, pin_name};
+use crate::rows::history::{HistoryRow, SnapshotRow, UNDO_SECONDS_MIN, pin_name};
 use crate::rows::job::{JOB_CURSOR_BYTES_MAX, JOB_EXCEPTIONS_MAX, JobCounts, JobKind, JobRow, JobState};
 use crate::rows::migration::MigrationRow;
 use crate::rows::object::{ObjectRow, is_same_object};
@@ -87,12 +88,14 @@ fn start(
     migration::check_outside(rows, job.source(bucket), index)?;
     admit(rows, &job)?;
     let payers = usage::payers(rows.require::<BucketRow>(&bucket)?.charged_account(), job.writer);
-    let snapshot = SnapshotRow { created: context.time.into(), protected: administrator, payers: None };
+    let snapshot = SnapshotRow { created: context.time.into(), protected: administrator, payers: None, lifetime: None };
     for index in job.pins() {
         add_snapshot(rows, (job.source(bucket), index, &pin_name(bucket)), snapshot, true)?;
     }
     if let Some(name) = job.undo_snapshot() {
-        add_snapshot(rows, (bucket, id.index, &name), SnapshotRow { payers, ..snapshot }, administrator)?;
+        let window = rows.require::<HistoryRow>(&bucket)?.settings.map_or(0, |settings| settings.window);
+        let lifetime = (context.machine_version >= RELEASE_0_4_VERSION).then_some(window.max(UNDO_SECONDS_MIN));
+        add_snapshot(rows, (bucket, id.index, &name), SnapshotRow { payers, lifetime, ..snapshot }, administrator)?;
     }
     rows.put(&bucket, job)?;
     Ok(Outcome::JobStarted { bucket, id })

@@ -133,7 +133,7 @@ fn begin(
     let before = tracking(rows, id)?.ok_or(Rejection::NoHistory)?;
     let mut unsent = before.unsent;
     if before.may_have_unsent(site.tokens.epoch, base) && rows.require::<BucketLedgerRow>(&id)?.versions > 0 {
-        let snapshot = SnapshotRow { created: context.time.into(), protected: true, payers: None };
+        let snapshot = SnapshotRow { created: context.time.into(), protected: true, payers: None, lifetime: None };
         history::add_snapshot(rows, (id, context.index, &format!("{UNSENT_PREFIX}{date}")), snapshot, true)?;
         unsent = Some(context.index);
     }

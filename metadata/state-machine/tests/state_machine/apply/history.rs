@@ -161,6 +161,26 @@ fn rewind_skips_later_writes_and_can_be_undone() {
 }
 
 #[test]
+fn snapshot_before_a_rewind_has_a_lifetime_from_version_13_on() {
+    use cairn_state_machine::batch::{RELEASE_0_3_VERSION, RELEASE_0_4_VERSION};
+    use cairn_state_machine::rows::history::SnapshotRow;
+
+    const WEEK: u64 = 7 * 86_400;
+    for (version, window, lifetime) in [
+        (RELEASE_0_3_VERSION, 1000, None),
+        (RELEASE_0_4_VERSION, 1000, Some(WEEK)),
+        (RELEASE_0_4_VERSION, 4 * WEEK, Some(4 * WEEK)),
+    ] {
+        let (mut harness, bucket) = Harness::bootstrapped();
+        harness.machine_version = version;
+        harness.configure(bucket, Some(HistorySettings { window, ..HistorySettings::default() }), true);
+        harness.accept(bucket, rewind(harness.index, false));
+        let snapshot = (bucket, harness.index, format!("before-rewind-{}", harness.index.0));
+        assert_eq!(harness.get::<SnapshotRow>(&snapshot).unwrap().lifetime, lifetime);
+    }
+}
+
+#[test]
 fn owner_cannot_destroy_guaranteed_history() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let schedule = Some(SnapshotSchedule { every: 60, keep: 5, protected: true });

@@ -107,7 +107,7 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row(
         "snapshot",
         &(BUCKET, INDEX, "daily".into()),
-        SnapshotRow { created: TIME.into(), protected: true, payers: None },
+        SnapshotRow { created: TIME.into(), protected: true, payers: None, lifetime: None },
     );
     on.row("snapshot_name", &(BUCKET, "daily".into()), SnapshotNameRow { index: INDEX });
     let row = bucket();
@@ -129,7 +129,7 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row("history_usage", &USER, HistoryUsageRow { bytes: 1 << 40 });
     on.row("past_paid", &(BUCKET, key(), id), PastRow { until: LATER, removed: true, row: object(), payers: PAYERS });
     on.row("change_paid", &(BUCKET, LATER), ChangeRow { payers: PAYERS, ..change() });
-    let snapshot = SnapshotRow { created: TIME.into(), protected: false, payers: PAYERS };
+    let snapshot = SnapshotRow { created: TIME.into(), protected: false, payers: PAYERS, lifetime: None };
     on.row("snapshot_paid", &(BUCKET, INDEX, "daily".into()), snapshot);
     on.row("commit_token_paid", &(472_222, [1; 32].into()), paid_token());
     on.row("job_of_user", &BUCKET, JobRow { writer: Some(USER), ..job() });

@@ -5,6 +5,7 @@ use cairn_state_machine::batch::{Author, RELEASE_0_4_VERSION};
 use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::change::ChangeRow;
+use cairn_state_machine::rows::history::SnapshotRow;
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::trail::{
     Note, SecurityEventsRow, Topic, TrailIndexRow, TrailLedgerRow, TrailRow, TrailStartRow,
@@ -74,6 +75,8 @@ pub(super) fn rows(on: &mut impl Examples) {
         policy: Some("{}".into()),
     };
     on.row("restricted_access_key", &"AKIA".to_owned(), key);
+    let snapshot = SnapshotRow { created: WallTime(7).into(), protected: true, payers: None, lifetime: Some(604_800) };
+    on.row("snapshot_with_lifetime", &(BUCKET, LogIndex(9), "before-rewind-9".into()), snapshot);
     on.row("website_host", &HOST.to_owned(), WebsiteHostRow { bucket: BUCKET });
 }
 
