@@ -9,11 +9,11 @@ mod bench;
 mod bucket;
 mod commit;
 mod console;
-mod doctor;
 mod drain;
 mod drive;
 mod du;
 mod env;
+mod explain;
 mod grammar;
 mod health;
 mod help;
@@ -103,9 +103,12 @@ enum Command {
     Node(node::NodeCommand),
     /// Show whether the data is safe, how much more fits, and what to do next
     ///
+    /// Checks the drives, the nodes, their clocks and keys, the backups and the other protections. Each problem is followed by its name in
+    /// brackets, which `cairn explain` accepts.
+    ///
     /// With --verbose, Healing says what would follow the next drive failure. Estimate gives the durability: with N nines, the probability of losing any data within a year through independent drive failures is at most 1 in 10^N.
     ///
-    /// Exit code: 0 if the first line says SAFE or HEALTHY, 3 for any other verdict or if the cluster is full or has no quorum, 1 if no node responds.
+    /// Exit code: 0 if the first line says SAFE or HEALTHY, 3 if a problem needs attention, 1 if no node responds.
     #[command(
         after_help = "Examples:\n  cairn status --dir ./cairn-data\n  cairn status --verbose\n  cairn status --endpoint http://127.0.0.1:9000 --json"
     )]
@@ -120,14 +123,14 @@ enum Command {
         after_help = "Examples:\n  cairn health\n  cairn health --live\n  cairn health --endpoint http://10.0.0.1:9000 --wait 2m"
     )]
     Health(health::HealthArgs),
-    /// Check for problems and suggest fixes
+    /// The same as `cairn status --verbose`
     ///
-    /// Checks for drives that share a disk, missing filesystem features, clock skew, unreachable nodes, version differences,
-    /// world-readable secrets, missing or unusable keys, inconsistent TLS settings, expiring certificates and failing targets.
-    ///
-    /// Exit code: 0 if there are no problems (warnings and advice do not count), 3 if there are, 1 if no node responds.
-    #[command(after_help = "Examples:\n  cairn doctor\n  cairn doctor --endpoint http://10.0.0.1:9000 --json")]
+    /// Exit code: 0 if no problem needs attention, 3 if one does, 1 if no node responds.
+    #[command(hide = true, after_help = "Example:\n  cairn doctor")]
     Doctor(ConnectionArgs),
+    /// Explain a problem that the status has named
+    #[command(after_help = "Examples:\n  cairn explain drive-nearly-full\n  cairn explain")]
+    Explain(explain::ExplainArgs),
     /// Verify the usage counters against the metadata
     ///
     /// Counts all objects, versions, chunks and references at one log index while the server keeps running, and compares the result
@@ -412,7 +415,8 @@ impl Cli {
             Command::Top(args) => client(top::run(args)),
             Command::Du(args) => client(du::run(args)),
             Command::Report(args) => client(report::run(args)),
-            Command::Doctor(args) => client(doctor::run(args)),
+            Command::Doctor(args) => client(status::doctor::run(args)),
+            Command::Explain(args) => explain::run(&args).map(|()| ExitCode::SUCCESS),
             Command::Audit(args) => client(audit::run(args)),
             Command::Unreadable(args) => client(unreadable::run(args)),
             Command::Placement(command) => client(placement::run(command)),

@@ -18,6 +18,8 @@ pub struct ConsoleConfig {
     pub host_name: Option<String>,
     /// The region in snippets, if one is configured.
     pub region: Option<String>,
+    /// Whether this is a standalone server, which is not shown as a cluster.
+    pub is_standalone: bool,
 }
 
 /// An HTTP or HTTPS URL without a query, in the form in which browsers send it.

@@ -53,6 +53,11 @@ pub fn render(page: &Page, context: Option<&Context<'_>>) -> Markup {
     }
 }
 
+/// The name of the page that shows the nodes and the drives.
+pub fn cluster_label(context: &Context<'_>) -> &'static str {
+    if context.site.config.is_standalone { "Drives" } else { "Cluster" }
+}
+
 pub fn brand() -> Markup {
     html! { img src=(assets::url("logo.svg")) alt="" width="28" height="28"; "Cairn" }
 }
@@ -70,6 +75,7 @@ fn sidebar(context: &Context<'_>, current: Option<Section>) -> Markup {
             a.brand href="./" { (brand()) }
             nav aria-label="Main" {
                 @for (section, route, symbol, label, actions) in MENU {
+                    @let label = if section == Section::Cluster { cluster_label(context) } else { label };
                     @if actions.is_empty() || actions.iter().any(|action| context.may(action)) {
                         a href=(url!(route)) aria-current=[(Some(section) == current).then_some("page")] { (icon(symbol)) (label) }
                     }

@@ -100,6 +100,17 @@ groups:
           summary: "Drive {{ $labels.label }} is nearly full"
           runbook: docs/how-to/alerts.md#cairndrivenearlyfull
 
+      # The problems that need attention and have no rule of their own.
+      - alert: CairnProblem
+        expr: >-
+          max by (namespace, job, name) (cairn_problems{severity=~"warning|critical",
+          name=~"drive-filling-up|drive-errors|master-key-missing|master-keys-unavailable|access-keys-undecryptable|key-file-exposed|clock-wrong|job-paused|recovery-unfinished"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The status lists the problem {{ $labels.name }}"
+          runbook: docs/how-to/alerts.md#cairnproblem
+
       - alert: CairnHistoryLimitReached
         expr: max by (namespace, job) (cairn_history_limits_reached) > 0
         for: 5m

@@ -34,6 +34,15 @@ tests:
       - { expr: &firing 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 2m, exp_samples: [] }
       - { expr: *firing, eval_time: 15m, exp_samples: [{ labels: '{alertname="CairnNodeDown"}', value: 1 }] }
 
+  - name: a deteriorating drive is reported, and a single bad block is not
+    interval: 1m
+    input_series:
+      - { series: 'cairn_problems{job="cairn",instance="a",name="drive-errors",severity="note"}', values: 1x10 stale }
+      - { series: 'cairn_problems{job="cairn",instance="a",name="drive-errors",severity="warning"}', values: _x10 1x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - { expr: *firing, eval_time: 18m, exp_samples: [{ labels: '{alertname="CairnProblem"}', value: 1 }] }
+
   - name: a halted node is reported at once
     interval: 1m
     input_series:

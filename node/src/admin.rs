@@ -18,6 +18,7 @@ mod consumer;
 mod drive;
 mod history;
 mod identity;
+mod inspect;
 mod jobs;
 mod limit;
 mod log;
@@ -141,6 +142,11 @@ impl Admin {
 
     pub fn tracer(&self) -> &Tracer {
         &self.tracer
+    }
+
+    /// It uses real files, so only the main loop of a process may call it.
+    pub async fn inspect(&self, state: &std::path::Path) -> std::convert::Infallible {
+        inspect::run(&self.status, &self.kms, state).await
     }
 
     pub fn history(&self) -> &History {

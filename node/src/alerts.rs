@@ -1,4 +1,4 @@
-//! Watches the verdict and the security events, and sends messages and heartbeats (`docs/design/administration.md#the-verdict-and-alerts`).
+//! Watches the problems and the security events, and sends messages and heartbeats (`docs/design/administration.md#the-verdict-and-alerts`).
 //!
 //! ```text
 //! each check: update the delays -> exchange what was sent with the other members -> decide -> send, if no lower node does -> save
@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::alert::{Alert, AlertFormat};
-use cairn_admin_api::api::verdict::{FindingKind, SafetyLevel};
-use cairn_admin_api::format::{capacity, safety};
+use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity};
+use cairn_admin_api::format::safety;
 use cairn_backup::store::StoreContext;
 use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, NodeId};
@@ -37,13 +37,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, timeout};
 
-use self::decide::{Checks, Event, Problem, Sent};
+use self::decide::{Checks, Event, Sent, Symptom};
 use crate::api_error::Result;
 use crate::config::checksum;
 use crate::environment::Environment;
 use crate::peers::forward;
 use crate::peers::rpc::ALERT_STATE;
 use crate::status::delays::Delays;
+use crate::status::growth::Growth;
 use crate::status::{StatusService, backup, quorum};
 
 /// The time between two checks of the verdict. The backup's interval is used instead if that is shorter.
@@ -55,7 +56,8 @@ const CHECKS_PER_CALL: u64 = 6;
 /// If only the measured delays of protections have grown, the state is saved once in this many checks, to limit writes.
 const CHECKS_PER_SAVE: u64 = 30;
 
-/// If no alert is configured, the cluster's status is still collected once in this many checks, to track overdue scrubs.
+/// If no alert is configured, the cluster's status is still collected once in this many checks, to track overdue scrubs
+/// and the growth of the data.
 const CHECKS_PER_SURVEY: u64 = 360;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,7 +65,36 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Keeps a message below the limits of ntfy and chat servers.
-const DETAILS_MAX: usize = 6;
+const LINES_MAX: usize = 6;
+
+/// What an alert sends. It omits the details of the problems, which may quote object keys.
+#[derive(Debug)]
+struct Message {
+    severity: Severity,
+    text: String,
+    /// For the format `json`.
+    problems: Vec<serde_json::Value>,
+}
+
+impl Message {
+    fn plain(severity: Severity, text: String) -> Self {
+        Self { severity, text, problems: Vec::new() }
+    }
+
+    /// `problems` are ranked, worst first.
+    fn about(headline: &str, problems: &[Problem]) -> Self {
+        let severity = problems.first().map_or(Severity::Note, |worst| worst.severity);
+        let mut result = Self::plain(severity, headline.to_owned());
+        for Problem { name, severity, subject, message, .. } in problems.iter().take(LINES_MAX) {
+            result.text += &format!("\n- {message} [{name}]");
+            result.problems.push(json!({ "name": name, "severity": severity, "subject": subject, "message": message }));
+        }
+        if problems.len() > LINES_MAX {
+            result.text += &format!("\n- and {} more", problems.len() - LINES_MAX);
+        }
+        result
+    }
+}
 
 /// The destination of an alert. The alert settings row stores it as encrypted JSON.
 #[derive(Debug, Serialize, Deserialize)]
@@ -83,12 +114,14 @@ pub struct Deliveries {
     errors: BTreeMap<String, String>,
 }
 
-/// The alert state that is saved in the state directory. If it is lost, the delays of protections are measured from zero again,
-/// and a message may be repeated.
+/// The alert state that is saved in the state directory. If it is lost, the delays of protections and the growth of the data
+/// are measured from zero again, and a message may be repeated.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Saved {
     sent: BTreeMap<String, Sent>,
     delays: Delays,
+    #[serde(default)]
+    growth: Growth,
 }
 
 #[derive(Debug)]
@@ -118,15 +151,17 @@ impl Monitor {
     ) -> Self {
         // The file name includes the node, because several nodes can share a state directory.
         let path = env.state_dir.as_ref().map(|dir| dir.join(format!("alerts-{node}.json")));
-        let Saved { sent, delays } = match path.as_ref().map(|path| checksum::read(&*env.files, path, FILE_BYTES_MAX)) {
-            Some(Ok(saved)) => saved,
-            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(?path, %error, "ignoring the saved state of the alerts");
-                Saved::default()
-            }
-            _ => Saved::default(),
-        };
+        let Saved { sent, delays, growth } =
+            match path.as_ref().map(|path| checksum::read(&*env.files, path, FILE_BYTES_MAX)) {
+                Some(Ok(saved)) => saved,
+                Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
+                    tracing::warn!(?path, %error, "ignoring the saved state of the alerts");
+                    Saved::default()
+                }
+                _ => Saved::default(),
+            };
         *status.delays.lock() = delays;
+        *status.growth.lock() = growth;
         let deliveries = Mutex::new(Deliveries { sent, errors: BTreeMap::new() });
         Self { status, targets, cluster, deliveries, files: env.files.clone(), threads: env.backup_context(), path }
     }
@@ -177,44 +212,34 @@ impl Monitor {
         }
         let events = SecurityEventsRow::get(&rows, &())?.unwrap_or_default();
         drop(rows);
-        let (problems, text) = self.observe().await;
-        checks.record(problems);
+        let (symptoms, message) = self.observe().await;
+        checks.record(symptoms);
         let lower = self.exchange(&settings).await;
         let is_call_due = number.is_multiple_of(CHECKS_PER_CALL);
         let deliveries = settings.alerts.iter().map(|(name, encrypted)| {
             let is_sender = lower.iter().all(|other| other.errors.contains_key(name));
-            self.deliver(name, encrypted, is_sender.then_some(&*checks), (&text, &events), is_call_due)
+            self.deliver(name, encrypted, is_sender.then_some(&*checks), (&message, &events), is_call_due)
         });
         join_all(deliveries).await;
         self.describe(&settings);
         Ok(())
     }
 
-    /// Returns the current problems and a message about them. The message omits error texts, which may quote object keys.
-    async fn observe(&self) -> (BTreeSet<Problem>, String) {
+    /// Returns what identifies the current problems, and a message about them.
+    async fn observe(&self) -> (BTreeSet<Symptom>, Message) {
+        let unavailable = |headline: &str, problem: &str| {
+            let problem = Problem::new(ProblemKind::NoQuorum, Severity::Critical, problem, "");
+            ([Symptom::Unavailable].into(), Message::about(headline, &[problem]))
+        };
         if quorum::report_if_lost(&self.status).await.is_some() {
-            return (
-                [Problem::Unavailable].into(),
-                "NO QUORUM: this node cannot reach a majority of the voters".to_owned(),
-            );
+            return unavailable("NO QUORUM", "this node cannot reach a majority of the voters");
         }
         let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, self.status.cluster()).await else {
-            return ([Problem::Unavailable].into(), "UNAVAILABLE: the metadata cannot be read".to_owned());
+            return unavailable("UNAVAILABLE", "the metadata cannot be read");
         };
-        let verdict = status.verdict();
-        let levels =
-            SafetyLevel::ALL.into_iter().filter(|level| (SafetyLevel::Degraded..=verdict.level).contains(level));
-        let mut problems: BTreeSet<Problem> = levels.map(Problem::Level).collect();
-        problems.extend((verdict.level == SafetyLevel::Unknown).then_some(Problem::Unknown));
-        problems.extend(status.capacity.is_full().then_some(Problem::Full));
-        problems.extend(verdict.lapses.iter().map(|lapse| Problem::Lapse(lapse.protection)));
-        let failures =
-            verdict.findings.iter().filter(|it| matches!(it.kind, FindingKind::NodeDown | FindingKind::DriveFailed));
-        let subjects = failures.clone().filter(|it| !it.level.is_healthy()).filter_map(|it| it.subject.as_deref());
-        problems.extend(subjects.chain(verdict.lapses.iter().map(|lapse| &*lapse.subject)).map(Problem::subject));
-        let details = failures.map(|finding| &finding.message).chain(verdict.lapses.iter().map(|lapse| &lapse.message));
-        let headline = capacity::headline(&status.capacity, &safety::headline(&verdict));
-        (problems, details.take(DETAILS_MAX).fold(headline, |text, detail| format!("{text}\n- {detail}")))
+        let mut problems = status.problems();
+        problems.retain(|problem| problem.severity.needs_attention());
+        (decide::symptoms(status.verdict().level, &problems), Message::about(&safety::headline(&status), &problems))
     }
 
     /// Asks the other members what they have sent, and merges that into this node's state. Returns the replies of the members
@@ -261,7 +286,7 @@ impl Monitor {
         name: &str,
         encrypted: &[u8],
         checks: Option<&Checks>,
-        (text, events): (&str, &SecurityEventsRow),
+        (message, events): (&Message, &SecurityEventsRow),
         is_call_due: bool,
     ) {
         let Some(checks) = checks else { return self.record(name, Ok(())) };
@@ -277,23 +302,23 @@ impl Monitor {
         }
         let Deliveries { mut sent, errors } = self.deliveries();
         let mut before = sent.remove(name).unwrap_or_default().to(receiver_id(encrypted));
-        let try_send = async |event, text: &str| {
+        let try_send = async |event, message: &Message| {
             if errors.contains_key(name) && !is_call_due {
                 return false;
             }
-            let result = self.send(&receiver, event, text).await;
+            let result = self.send(&receiver, event, message).await;
             self.record(name, result.clone());
             result.is_ok()
         };
         if let Some((text, last)) = security::pending(events, receiver.earlier_events.unwrap_or(0), before.last_event)
-            && try_send(Event::Security, &text).await
+            && try_send(Event::Security, &Message::plain(Severity::Warning, text)).await
         {
             before = before.with_last_event(last);
             self.deliveries.lock().sent.insert(name.to_owned(), before.clone());
         }
         let (event, after) = checks.decide(&before, self.status.clock.wall().0);
         if let Some(event) = event
-            && !try_send(event, text).await
+            && !try_send(event, message).await
         {
             return;
         }
@@ -318,7 +343,7 @@ impl Monitor {
         let pending = security::pending(events, receiver.earlier_events.unwrap_or(0), sent.last_event);
         let removal = security::removal(name, principal::current(), self.status.clock.wall());
         let text = pending.map(|(text, _)| text).unwrap_or_default() + &removal;
-        self.send(&receiver, Event::Security, &text).await
+        self.send(&receiver, Event::Security, &Message::plain(Severity::Warning, text)).await
     }
 
     /// Notes the result of an attempt to reach a receiver.
@@ -343,14 +368,18 @@ impl Monitor {
     }
 
     pub async fn test(&self, receiver: &Receiver) -> Result<(), TargetError> {
-        self.send(receiver, Event::Test, "This is a test. Alerts will arrive here.").await
+        let message = Message::plain(Severity::Note, "This is a test. Alerts will arrive here.".to_owned());
+        self.send(receiver, Event::Test, &message).await
     }
 
-    async fn send(&self, receiver: &Receiver, event: Event, text: &str) -> Result<(), TargetError> {
+    async fn send(&self, receiver: &Receiver, event: Event, message: &Message) -> Result<(), TargetError> {
+        let Message { severity, text, problems } = message;
         let host = cairn_platform::network::host_name();
         let text = match event {
-            Event::Problem => format!("Cairn on {host}: {text}\n`cairn status` says what to do."),
-            Event::Reminder => format!("Cairn on {host} has not recovered: {text}\n`cairn status` says what to do."),
+            Event::Problem => format!("Cairn on {host} ({severity}): {text}\n`cairn status` says what to do."),
+            Event::Reminder => {
+                format!("Cairn on {host} has not recovered ({severity}): {text}\n`cairn status` says what to do.")
+            }
             Event::Recovery => format!("Cairn on {host} has recovered: {text}"),
             Event::Security => format!(
                 "Cairn on {host}: a change may have weakened its protection.{text}\nIf that was not intended, see `cairn log tail --audit --since 1d`."
@@ -359,8 +388,7 @@ impl Monitor {
         };
         let body = match receiver.format {
             AlertFormat::Json => {
-                let document =
-                    json!({ "event": event, "cluster": self.cluster.to_string(), "host": host, "text": text });
+                let document = json!({ "event": event, "cluster": self.cluster.to_string(), "host": host, "severity": severity, "text": text, "problems": problems });
                 Some(("application/json", document.to_string()))
             }
             AlertFormat::Slack => Some(("application/json", json!({ "text": text }).to_string())),
@@ -371,11 +399,12 @@ impl Monitor {
     }
 
     fn to_save(&self) -> Saved {
-        Saved { sent: self.deliveries().sent, delays: self.status.delays.lock().notable() }
+        let delays = self.status.delays.lock().notable();
+        Saved { sent: self.deliveries().sent, delays, growth: self.status.growth.lock().clone() }
     }
 
-    /// Saves the state only if it has changed, so a healthy server writes nothing. If the only change is that known delays have
-    /// grown longer, it saves only when `is_due`.
+    /// Saves the state only if it has changed, so a healthy server writes it once a day. If only measurements have changed,
+    /// it saves only when `is_due`.
     async fn save(&self, saved: &mut Saved, is_due: bool) {
         let current = self.to_save();
         let is_urgent = current.sent != saved.sent || current.delays.count() != saved.delays.count();

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity};
 use cairn_apply::MinioImport;
 use cairn_core::WallTime;
 use cairn_core::lock::Mutex;
@@ -68,14 +69,14 @@ impl Imports {
         })
     }
 
-    pub(crate) fn keys_advice(&self) -> Option<String> {
-        self.has_keys_on_drive.then(|| {
-            format!(
-                "the keys in {} are on a data drive, and are lost or stolen with it. To move them, restart the server with --state and a \
-                 directory on another disk or volume",
-                self.config.state.display()
-            )
-        })
+    pub(crate) fn keys_problem(&self) -> Option<Problem> {
+        if !self.has_keys_on_drive {
+            return None;
+        }
+        let message =
+            format!("the keys in {} are on a data drive, and are lost or stolen with it", self.config.state.display());
+        let next = "To move them, restart the server with --state and a directory on another disk or volume.";
+        Some(Problem::new(ProblemKind::KeyFileExposed, Severity::Note, message, next))
     }
 
     /// Whether the only copy of the cluster secret is on a data drive, as far as the settings show.

@@ -26,7 +26,7 @@ use crate::peers::rpc::MASTER_KEYS;
 use crate::status::nodes::{NodeDirectory, id_of};
 use crate::trail::record_request;
 
-/// Short, because `cairn doctor` waits for it.
+/// Short, because `cairn status` waits for it.
 const VAULT_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The timeout of a request to another node. It is longer than that node waits for Vault, so that its error is reported.

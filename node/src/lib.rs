@@ -12,6 +12,7 @@ pub mod fault_injection;
 pub mod faults;
 pub mod file_limit;
 pub mod imports;
+mod inspection;
 mod jobs;
 mod kms;
 mod maintenance;

@@ -86,6 +86,7 @@ impl MetricsSource for Metrics {
             "Whether the cluster status was available for this scrape",
             u64::from(status.is_ok()),
         );
+        status::needs_attention(cairn, status.as_ref().ok());
         match status {
             Ok(status) => {
                 status::register(cairn, &status);

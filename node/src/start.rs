@@ -187,6 +187,11 @@ impl NodeRuntime {
         self.admin.history().record(Some(metrics_history_dir(state, self.node()))).await
     }
 
+    /// Checks the key files of a state directory and the master keys, for the status. Never completes.
+    pub async fn inspect(&self, state: &Path) -> std::convert::Infallible {
+        self.admin.inspect(state).await
+    }
+
     /// Messages for the operator from this start.
     pub fn notices(&self) -> &[String] {
         &self.notices

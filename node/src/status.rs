@@ -2,7 +2,7 @@
 //!
 //! Every figure is measured: stripes by the repair daemon's reconciliation scan, drives by the ledgers, and copies of the log by
 //! the log itself. Only the repair leader has the results of the scan, so other nodes fetch them from it (`observe`). The
-//! responding node then decides whether the data is safe (`verdict`).
+//! responding node then decides whether the data is safe (`verdict`), and lists the problems (`problems`).
 
 pub mod backup;
 pub mod can_stop;
@@ -10,13 +10,16 @@ mod capacity;
 pub mod classes;
 mod degraded;
 pub mod delays;
+mod describe;
 mod durability;
 pub mod engine;
+pub mod growth;
 mod imports;
 pub mod node_check;
 pub mod nodes;
 mod observe;
 pub mod probe;
+mod problems;
 mod protections;
 pub mod quarantine;
 pub mod quorum;
@@ -34,12 +37,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use cairn_admin_api::api::alert::Alert;
-use cairn_admin_api::api::node::Node;
-use cairn_admin_api::api::repair::{RestartedTask, StalledJob};
-use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
+use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_core::lock::Mutex;
-use cairn_core::task::{TaskPanic, recent_panics};
 use cairn_core::{BucketId, Clock, DriveId, Drives, LogIndex};
 use cairn_iam::SecretCipher;
 use cairn_jobs::Jobs;
@@ -56,6 +56,7 @@ pub use self::report::drive_state;
 use crate::api_error::{AdminError, Result};
 use crate::drives::local::{LOG_HANG_TIMEOUT, LocalDrives};
 use crate::imports::Imports;
+use crate::inspection::Inspector;
 use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::forward;
@@ -93,6 +94,8 @@ pub struct StatusService {
     pub earlier: EarlierFindings,
     pub backup_interval: Duration,
     pub delays: Mutex<delays::Delays>,
+    pub growth: Mutex<growth::Growth>,
+    pub inspector: Arc<Inspector>,
     /// The state of the alerts, as the alert monitor last found it.
     pub alerts: Mutex<Vec<Alert>>,
 }
@@ -105,66 +108,26 @@ pub struct EarlierFindings {
     stalled_at: Mutex<Option<LogIndex>>,
     /// The drives that could not be read after an idle period. Each status request tries them again.
     unreadable: Mutex<Vec<DriveId>>,
+    /// What the last comparison with the files of a MinIO that was taken over has found.
+    minio_differences: Mutex<Vec<String>>,
     pub has_unreadable_data: Arc<AtomicBool>,
 }
 
-/// The status for an operator, with advice. Unlike metrics and health checks, it wakes the disks of an idle server.
+/// The status for an operator. Unlike metrics and alerts, it wakes the disks of an idle server, and repeats the slow checks.
 pub async fn for_operator(service: &StatusService) -> Result<ClusterStatus> {
     service.local_drives.check_if_delayed().await;
-    let ((), woken) = futures::join!(service.read_idle_drives(), service.wake_drives());
+    let ((), woken, (), compared) = futures::join!(
+        service.read_idle_drives(),
+        service.wake_drives(),
+        service.inspector.refresh(),
+        service.compare_with_minio()
+    );
     woken?;
+    compared?;
     service.wait_for_slow_log().await;
-    let cluster = service.cluster_view.as_ref();
-    let (mut status, probes) = service.assessed(forward::remote_repair_leader(&service.repair_status, cluster)).await?;
+    let status = service.cluster().await?;
     // Store the faults now, so that errors that an operator has seen survive a crash.
     service.local_drives.store_faults().await;
-    let is_local = |node: &Node| cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id);
-    for node in &status.nodes {
-        let warnings = match probes.get(node) {
-            _ if is_local(node) => [service.memory.warning(), service.root_key_warning.clone()],
-            Some(Ok(response)) => [response.memory_warning.clone(), response.root_key_warning.clone()],
-            _ => continue,
-        };
-        status.advice.extend(warnings.into_iter().flatten().map(|warning| format!("node {} {warning}", node.name())));
-    }
-    for node in &mut status.nodes {
-        let remote = || serde_json::from_str(probes.get(node)?.as_ref().ok()?.metadata_location.as_ref()?).ok();
-        node.metadata = if is_local(node) { service.local_drives.metadata().location() } else { remote() };
-        let problems = node.metadata.iter().flat_map(|location| location.problems());
-        status.advice.extend(problems.map(|problem| format!("node {}, {problem}", node.name())));
-    }
-    for node in &status.nodes {
-        let remote = || Some(probes.get(node)?.as_ref().ok()?.panics.clone());
-        let panics = if is_local(node) { recent_panics() } else { remote().unwrap_or_default() };
-        for TaskPanic { task, count, message } in panics {
-            let restarted = RestartedTask { node: node.name().to_owned(), task, panics: count, message };
-            status.advice.push(restarted.to_string());
-            status.repair.restarted_tasks.push(restarted);
-        }
-        let remote = || Some(probes.get(node)?.as_ref().ok()?.stuck_jobs.clone());
-        for (job, reason) in if is_local(node) { service.jobs.stuck() } else { remote().unwrap_or_default() } {
-            status.repair.stalled_jobs.push(StalledJob::stuck(&job, node.name(), &reason));
-        }
-    }
-    status.advice.extend(status.repair.stalled_jobs.iter().map(|job| job.message.clone()));
-    if cluster.is_none() {
-        status.advice.extend(cairn_admin_api::format::advice::for_lost_drives(&status.drives));
-    }
-    status.advice.extend(status.alerts.iter().filter_map(|Alert { name, error, .. }| {
-        Some(format!("the alert {name} could not be delivered: {}. Try again with `cairn alert test`", error.as_ref()?))
-    }));
-    status.advice.extend(status.standby.iter().flat_map(cairn_admin_api::format::standby::advice));
-    status.advice.extend(cairn_admin_api::format::tiers::advice(&status));
-    status.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
-    status.advice.extend(status.backups.iter().filter_map(cairn_admin_api::format::backup::advice));
-    status.transfers.takeover_warnings = service.takeover_warnings(&status).await?;
-    status.clock = raft::clock(&service.node);
-    if status.clock.late_seconds > 0 && !report::has_periods(&service.client.read_stale())? {
-        status.clock.late_seconds = 0;
-    }
-    status.advice.extend(status.clock.findings());
-    status.upgrade = upgrade::describe(service, &service.client.read_stale(), &status.nodes, &probes)?;
-    status.advice.extend(status.upgrade.advice().map(str::to_owned));
     Ok(status)
 }
 
@@ -212,10 +175,10 @@ impl StatusService {
         })
     }
 
-    /// The status with its verdict, but without advice.
+    /// The status with its verdict and its problems.
     pub async fn cluster(&self) -> Result<ClusterStatus> {
         let leader = forward::remote_repair_leader(&self.repair_status, self.cluster_view.as_ref());
-        Ok(Box::pin(self.assessed(leader)).await?.0)
+        Box::pin(self.assessed(leader)).await
     }
 
     /// The status from this node's rows and repair daemon, without a verdict.

@@ -93,11 +93,11 @@ pub enum HoldReason {
 impl fmt::Display for HoldReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Disabled => f.write_str("no drive is declared lost, because --auto-heal is false: `cairn doctor` prints the command for each failure"),
+            Self::Disabled => f.write_str("no drive is declared lost, because --auto-heal is false: `cairn status` prints the command for each failure"),
             Self::TooManyDrives { drives, tolerated } => write!(
                 f,
                 "{drives} drives have failed, but data tolerates the loss of only {tolerated}. No drive is declared \
-                 lost until some of them return: check their cables and mounts, and follow the advice of `cairn doctor`"
+                 lost until some of them return: check their cables and mounts, and follow the advice of `cairn status`"
             ),
             Self::StillNeeded => f.write_str(
                 "drives that accept no writes are not declared lost until their data is copied, because some of it may be \

@@ -17,7 +17,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "Common commands",
         &["dev", "server", "status", "console", "env", "bucket", "user", "drive", "backup", "alert", "du", "top"],
     ),
-    ("Find a problem", &["doctor", "health", "log", "trace", "jobs", "unreadable", "placement", "audit", "report"]),
+    ("Find a problem", &["explain", "health", "log", "trace", "jobs", "unreadable", "placement", "audit", "report"]),
     ("Protect and recover", &["snapshot", "standby", "scrub", "repair", "restore", "recover"]),
     ("Clusters", &["node", "zone", "rebalance", "raft", "secret", "upgrade"]),
     ("Storage", &["profile", "limit", "kms", "tables", "commit", "website"]),
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn top_level_help_lists_every_command_once() {
         let help = command().render_help().to_string();
-        for subcommand in command().get_subcommands() {
+        for subcommand in command().get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
             let line = format!("\n  {:<12} {}\n", subcommand.get_name(), subcommand.get_about().unwrap());
             assert_eq!(help.matches(&line).count(), 1, "{line}{help}");
         }

@@ -4,9 +4,10 @@ use std::num::NonZeroU32;
 use std::process::ExitCode;
 
 use cairn_admin_api::api::kms::{
-    KeyUsage, KmsStatus, NodeKeys, PlanRewrapRequest, Rewrap, RewrapPlan, RewrapRequest, StartRewrapRequest,
+    KeyUsage, KmsStatus, PlanRewrapRequest, Rewrap, RewrapPlan, RewrapRequest, StartRewrapRequest,
 };
 use cairn_admin_api::format::counted;
+use cairn_admin_api::format::problem::{keys_differ, missing_keys, of_key_sources, of_key_usage};
 use cairn_admin_api::{Empty, endpoints};
 use clap::{Args, Subcommand};
 
@@ -15,9 +16,6 @@ use crate::output::{self, Progress, Table, Text, or_dash};
 
 /// How long each poll waits for the result, and therefore how often the progress is updated.
 const POLL_SECONDS: u64 = 1;
-
-const KEYS_DIFFER: &str = "the gateways have different master keys, so some objects may be readable on only some of them: \
-    give all nodes the same key file and Vault settings (see `cairn kms status`)";
 
 #[derive(Debug, Subcommand)]
 pub enum KmsCommand {
@@ -75,8 +73,8 @@ pub async fn run(command: KmsCommand) -> anyhow::Result<ExitCode> {
             let mut text = render_nodes(&status);
             text.line("");
             text.append(&render_usage(&usage));
-            let (missing, problems) = (missing_keys(&status, &usage), usage_problems(&status, &usage));
-            text.list(&problems);
+            let (missing, problems) = (missing_keys(&status, &usage), of_key_usage(&status, &usage));
+            text.list(problems.iter().map(ToString::to_string));
             let json = serde_json::json!({ "nodes": status.nodes, "usage": usage, "missing": missing });
             output::print(args.json, &json, text.into())?;
             Ok(output::exit_code(is_healthy(&status) && problems.is_empty()))
@@ -170,45 +168,13 @@ fn is_healthy(status: &KmsStatus) -> bool {
     status.is_uniform() && status.nodes.iter().all(|node| node.problem.is_none()) && node_problems(status).is_empty()
 }
 
-/// The master keys that are in use and are not in Vault, but that the key file of some responding node lacks.
-fn missing_keys<'a>(status: &KmsStatus, usage: &'a [KeyUsage]) -> Vec<&'a str> {
-    let lacks = |node: &NodeKeys, name: &str| node.problem.is_none() && node.keys.iter().all(|key| key.name != name);
-    let is_missing =
-        |key: &&KeyUsage| key.vault_version.is_none() && status.nodes.iter().any(|node| lacks(node, &key.name));
-    usage.iter().filter(is_missing).map(|key| &*key.name).collect()
-}
-
-/// Describes each master key in use that is missing, or that was replaced by a different key with the same name.
-pub fn usage_problems(status: &KmsStatus, usage: &[KeyUsage]) -> Vec<String> {
-    let missing = missing_keys(status, usage).into_iter().map(|name| {
-        format!(
-            "the master key {name} is in use, but MISSING from a key file. Restore it to the file that `--master-keys` \
-             names, and run `cairn kms reload`. If it was MinIO's, restart with MINIO_KMS_SECRET_KEY"
-        )
-    });
-    let replaced = usage.iter().filter(|key| key.undecryptable > 0).map(|KeyUsage { name, undecryptable, .. }| {
-        format!(
-            "the master key {name} cannot decrypt {}: a different key with that name was used earlier. See \
-             docs/how-to/keys.md",
-            counted(*undecryptable, "data key")
-        )
-    });
-    missing.chain(replaced).collect()
-}
-
 /// Describes each node that cannot read its key file or use Vault.
-pub fn node_problems(status: &KmsStatus) -> Vec<String> {
-    let describe = |NodeKeys { node, file_problem, vault_problem, .. }: &NodeKeys| {
-        let file =
-            file_problem.as_ref().map(|error| format!("node {node} would not start again: {error}. Restore the file"));
-        let vault = vault_problem.as_ref().map(|error| format!("node {node} cannot use Vault: {error}"));
-        file.into_iter().chain(vault)
-    };
-    status.nodes.iter().flat_map(describe).collect()
-}
-
-pub fn warning(status: &KmsStatus) -> Option<String> {
-    (!status.is_uniform()).then(|| KEYS_DIFFER.to_owned())
+fn node_problems(status: &KmsStatus) -> Vec<String> {
+    let mut lines = Vec::new();
+    for keys in &status.nodes {
+        lines.extend(of_key_sources(keys).iter().map(|problem| format!("node {}: {problem}", keys.node)));
+    }
+    lines
 }
 
 fn render_nodes(status: &KmsStatus) -> Text {
@@ -220,7 +186,7 @@ fn render_nodes(status: &KmsStatus) -> Text {
         let note = node.problem.clone().or_else(|| node.rewrap.as_ref().map(summary));
         notes.extend(note.map(|note| format!("node {}: {note}", node.node)));
     }
-    notes.extend(warning(status));
+    notes.extend(keys_differ(status).map(|problem| problem.to_string()));
     let mut text = Text::default();
     text.append(&table.render());
     text.list(notes);

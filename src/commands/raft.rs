@@ -127,7 +127,7 @@ fn render(status: &RaftStatus) -> String {
         status.state_machine_version
     ));
     for finding in status.clock.findings() {
-        text.line(finding);
+        text.line(finding.to_string());
     }
     let mut table = Table::new(&["NODE", "MEMBER", "ROLE", "MATCHED", "LAG", "LAST CONTACT"]);
     for member in &status.members {

@@ -1,7 +1,7 @@
 //! `cairn repair`: shows repair progress, and pauses, resumes and throttles it.
 
 use cairn_admin_api::api::repair::{self, RepairJob, RepairStatus, ThrottleStatus};
-use cairn_admin_api::format::{bytes, counted_phrase, jobs};
+use cairn_admin_api::format::{bytes, counted_phrase, jobs, problem};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_loadgen::quantity::parse_size;
 use clap::{Args, Subcommand};
@@ -117,7 +117,7 @@ fn render(repair: &RepairStatus, is_healthy: bool) -> String {
         text.line(format!("{steps} rescheduled; last error: {failure}"));
     }
     for task in &repair.restarted_tasks {
-        text.line(task.to_string());
+        text.line(output::escape(&problem::task_restarted(task).to_string()));
     }
     for job in &repair.stalled_jobs {
         text.line(&job.message);

@@ -24,7 +24,7 @@ use crate::output;
 /// The fields of the status whose text cannot quote an object's key or a secret. All other text is left out.
 const PLAIN_FIELDS: &str = "address began bucket class cluster code condition down drive drive_class drives filesystem finished \
     full_nodes geometry healing id job kind label leader leader_zone level liveness log_drives name node protection release role \
-    s3 standard state state_hash target task tls version zone";
+    s3 severity standard state state_hash target task tls version zone";
 
 #[derive(Debug, Args)]
 pub struct ReportArgs {

@@ -1,16 +1,19 @@
 //! `cairn status`: whether the data is safe and, if it is not, why and what to do. `--verbose` adds the details.
 
 mod degraded;
+pub mod doctor;
 
 use std::process::ExitCode;
 
-use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::problem::{Problem, Severity};
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind};
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::api::verdict::{FindingKind, SafetyLevel, Verdict};
+use cairn_admin_api::api::verdict::{FindingKind, SafetyLevel};
+use cairn_admin_api::format::problem::since;
 use cairn_admin_api::format::{
-    advice, backup, bytes, capacity, causes, consumer, counted, counted_phrase, durability, jobs, safety,
+    advice, backup, bytes, capacity, consumer, counted, counted_phrase, durability, jobs, safety,
 };
 use cairn_admin_api::{Empty, endpoints};
 
@@ -19,13 +22,9 @@ use crate::connection::{ConnectionArgs, across_restart};
 use crate::output::cluster::{drive_table, node_table, print_no_quorum};
 use crate::output::{self, Text};
 
-/// After a reboot, a standalone server does not count its downtime, so object locks and lifecycle periods end that much later.
-/// Those are measured in days, so a delay below this limit is shown only with `--verbose`.
-const LATE_SECONDS_MIN: u64 = 24 * 3600;
-
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
-    /// Also show every finding, the metadata, repair, backups, the durability estimate and the drives
+    /// Also show hints, every finding, the metadata, repair, backups, the durability estimate and the drives
     #[arg(long, short)]
     verbose: bool,
     #[command(flatten)]
@@ -52,20 +51,12 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
 fn render(status: &ClusterStatus) -> String {
     let mut text = Text::default();
     let verdict = status.verdict();
-    let headline = capacity::headline(&status.capacity, &safety::headline(&verdict));
-    text.line(&headline);
-    text.list(cairn_admin_api::format::recovery::warning(status));
-    text.list(capacity::findings(&status.capacity).iter().filter(|finding| !headline.contains(*finding)));
-    let causes = causes::causes(status);
-    text.list(causes.iter().map(|cause| cause.describe(status.as_of_ms)));
-    text.list(first_caveat(&verdict));
-    text.list(
-        verdict.caveats().filter(|it| it.kind == FindingKind::WeakFilesystem).map(|it| format!("{}.", it.message)),
-    );
+    let problems = status.problems();
+    add_problems(&mut text, status, &problems);
 
     let metadata = match verdict.metadata.spare_drives() {
         Some(drives) if Some(drives) < verdict.data.spare_drives() => {
-            format!("; the metadata survives the loss of {}", counted(drives, "more drive"))
+            format!("; the metadata {}", safety::margin(drives.into()))
         }
         _ => String::new(),
     };
@@ -77,21 +68,16 @@ fn render(status: &ClusterStatus) -> String {
     let label = if status.nodes.len() > 1 { "Nodes" } else { "Drives" };
     let members = if status.nodes.len() > 1 { nodes_summary(status) } else { drives_summary(status) };
     let active = jobs::active(&status.repair.jobs);
-    let mut remedies = advice::for_lapses(status);
     if verdict.level.is_healthy() {
         // Hide a blocked re-encoding job: in a healthy cluster it is normal for stripes to wait a day before they are re-encoded.
         let is_deferred = |job: &RepairJob| job.kind == RepairJobKind::Recode && job.blocked_by.is_some();
         let running = active.filter(|job| !is_deferred(job)).map(jobs::summary);
         text.field(label, running.fold(members, |line, job| format!("{line}; {job}")));
-        if status.repair.paused {
-            remedies.push(advice::RESUME_REPAIR.to_owned());
-        }
     } else {
         text.field(label, members);
         for line in active.map(jobs::summary).chain(durability::pending_loss(status)) {
             text.field("Repair", line);
         }
-        remedies = advice::remedies(status);
     }
     for data in status.backups.iter().filter(|it| !it.paused).filter_map(|it| it.data).filter(|data| data.enabled) {
         text.field("Backup", backup::data_summary(&data));
@@ -103,8 +89,7 @@ fn render(status: &ClusterStatus) -> String {
         .filter_map(backup::omission)
         .for_each(|omission| text.field("Backup", omission));
     add_standby(&mut text, status);
-    let minor = status.clock.warning().filter(|_| status.clock.late_seconds < LATE_SECONDS_MIN);
-    add_advice(&mut text, status, remedies, minor.as_deref());
+    add_steps(&mut text, &problems, Severity::Note);
     text.into()
 }
 
@@ -114,28 +99,46 @@ fn add_standby(text: &mut Text, status: &ClusterStatus) {
     }
 }
 
-/// Describes the worst limitation of the installation. Includes the remedy only if the cluster is healthy.
-fn first_caveat(verdict: &Verdict) -> Option<String> {
-    let mut caveats = verdict.caveats().filter(|it| it.kind != FindingKind::WeakFilesystem);
-    let first = caveats.next()?;
-    let mut line = format!("{}.", first.message);
-    if let Some(remedy) = first.remedy.as_ref().filter(|_| verdict.level.is_healthy()) {
-        line = format!("{line} {remedy}");
+/// Adds the headline, and the problems that need attention.
+fn add_problems(text: &mut Text, status: &ClusterStatus, problems: &[Problem]) {
+    text.line(output::escape(&safety::headline(status)));
+    for problem in problems.iter().filter(|problem| problem.severity.needs_attention()) {
+        let since =
+            problem.since_ms.map(|since_ms| format!("; {}", since(since_ms, status.as_of_ms))).unwrap_or_default();
+        text.list([output::escape(&format!("{}{since} [{}]", problem.message, problem.name))]);
+        for detail in &problem.details {
+            text.line(format!("    {}", output::escape(detail)));
+        }
     }
-    Some(match caveats.count() {
-        0 => line,
-        more => format!("{line} `cairn doctor` lists {}.", counted(more, "more limitation")),
-    })
+}
+
+/// Adds the lesser problems down to the severity `least`, and then the steps for those that need attention.
+fn add_steps(text: &mut Text, problems: &[Problem], least: Severity) {
+    let mut steps = Vec::new();
+    for problem in problems.iter().filter(|problem| problem.severity >= least) {
+        if !problem.severity.needs_attention() {
+            let label = if problem.severity == Severity::Note { "Note" } else { "Hint" };
+            text.field(label, output::escape(&format!("{problem} [{}]", problem.name)));
+        } else if !steps.contains(&&problem.next) {
+            steps.push(&problem.next);
+        }
+    }
+    for step in steps {
+        text.field("Next", output::escape(step));
+    }
 }
 
 fn render_verbose(status: &ClusterStatus) -> String {
     let mut text = Text::default();
-    let verdict = status.verdict();
-    text.line(capacity::headline(&status.capacity, &safety::headline(&verdict)));
-    text.list(cairn_admin_api::format::recovery::warning(status));
-    text.list(capacity::findings(&status.capacity));
-    text.list(verdict.findings.iter().map(|finding| &finding.message));
+    let problems = status.problems();
+    add_problems(&mut text, status, &problems);
     text.line("");
+    for finding in status.verdict().problems() {
+        let is_shown = |problem: &Problem| problem.message == finding || problem.details.contains(&finding);
+        if !problems.iter().any(is_shown) {
+            text.field("Finding", output::escape(&finding));
+        }
+    }
     add_data(&mut text, status);
     add_objects(&mut text, status);
     add_metadata(&mut text, status);
@@ -161,7 +164,7 @@ fn render_verbose(status: &ClusterStatus) -> String {
         text.field("Estimate", durability::summary(estimate));
         text.field("", durability::assumptions(estimate));
     }
-    add_advice(&mut text, status, advice::remedies(status), None);
+    add_steps(&mut text, &problems, Severity::Hint);
     text.line("");
     text.append(&drive_table(&status.drives));
     text.into()
@@ -187,22 +190,6 @@ fn add_stored(text: &mut Text, status: &ClusterStatus) {
     text.field("Stored", parts.join("; "));
 }
 
-fn add_advice(text: &mut Text, status: &ClusterStatus, remedies: Vec<String>, omitted: Option<&str>) {
-    for warning in advice::damage_warnings(status).chain(advice::quarantine_warning(status)) {
-        text.field("Warning", warning);
-    }
-    for warning in consumer::warnings(&status.transfers) {
-        text.field("Warning", output::escape(&warning));
-    }
-    let backup_warnings: Vec<String> = status.backups.iter().filter_map(backup::advice).collect();
-    for advice in status.advice.iter().filter(|advice| !remedies.contains(advice) && Some(advice.as_str()) != omitted) {
-        text.field(if backup_warnings.contains(advice) { "Warning" } else { "Advice" }, advice);
-    }
-    for remedy in remedies.into_iter().chain(capacity::remedy(&status.capacity)) {
-        text.field("Next", remedy);
-    }
-}
-
 /// Formats a count as another choice in a sentence, such as `, or 2 zones`. `None` gives an empty string.
 fn alternative(count: Option<u8>, noun: &str) -> String {
     count.map_or_else(String::new, |count| format!(", or {}", counted(count, noun)))
@@ -222,10 +209,11 @@ fn redundancy(status: &ClusterStatus) -> String {
         Some(_) if !status.has_chunks() && status.stored.bytes_in_metadata == 0 => {
             "no object has data on the drives".to_owned()
         }
+        Some(0) => safety::margin(0),
         Some(drives) => {
             let nodes = alternative(margin.nodes.filter(|_| status.nodes.len() > 1), "node");
             let zones = alternative(margin.zones, "zone");
-            format!("survives the loss of {}{nodes}{zones}", counted(drives, "more drive"))
+            format!("{}{nodes}{zones}", safety::margin(drives))
         }
     }
 }
@@ -253,8 +241,8 @@ fn add_metadata(text: &mut Text, status: &ClusterStatus) {
         voters => format!("replicated to {voters} voters; the reporting node stores "),
     };
     let line = format!(
-        "survives the loss of {} ({replicas}{} of the log on {}, at index {})",
-        counted(status.verdict().metadata.spare_drives().unwrap_or(0), "more drive"),
+        "{} ({replicas}{} of the log on {}, at index {})",
+        safety::margin(status.verdict().metadata.drives.unwrap_or(0)),
         counted(metadata.copies, "copy"),
         counted(metadata.log_drives.len(), "drive"),
         metadata.applied_index
@@ -271,7 +259,12 @@ fn add_metadata(text: &mut Text, status: &ClusterStatus) {
 }
 
 fn drives_summary(status: &ClusterStatus) -> String {
-    let working = status.drives.iter().filter(|drive| drive.state != DriveState::Lost && !drive.has_failed());
+    // A drive that the operation log has dropped has failed too, even if no chunk has been written to it since.
+    let is_dropped = |drive: &Drive| status.metadata.excluded_drives.get(&drive.id).is_some_and(|it| !it.out_of_space);
+    let working = status
+        .drives
+        .iter()
+        .filter(|drive| drive.state != DriveState::Lost && !drive.has_failed() && !is_dropped(drive));
     format!("{} of {} working", working.count(), status.drives.iter().filter(|drive| !drive.replaced).count())
 }
 
@@ -282,14 +275,16 @@ fn nodes_summary(status: &ClusterStatus) -> String {
         0 => String::new(),
         count => format!(" ({count} storage-only)"),
     };
+    let writes = match margin.nodes.unwrap_or(0) {
+        0 => "writes stop if a voter fails".to_owned(),
+        nodes => format!("writes survive the loss of {nodes} more{}", alternative(margin.zones, "zone")),
+    };
     format!(
-        "{} of {} alive{storage_only}, {} (target {}), writes survive the loss of {} more{}",
+        "{} of {} alive{storage_only}, {} (target {}), {writes}",
         status.nodes.iter().filter(|node| node.is_alive()).count(),
         status.nodes.len(),
         counted(metadata.voters, "voter"),
         metadata.voters_target,
-        margin.nodes.unwrap_or(0),
-        alternative(margin.zones, "zone")
     )
 }
 
@@ -342,10 +337,10 @@ mod tests {
         let shown = |late_seconds| {
             let mut status = ClusterStatus::default();
             status.clock.late_seconds = late_seconds;
-            status.advice.extend(status.clock.findings());
+            status.set_problems(status.clock.findings().collect());
             [render(&status), render_verbose(&status)].map(|text| text.contains("confirm-clock"))
         };
-        assert_eq!([180, LATE_SECONDS_MIN].map(shown), [[false, true], [true, true]]);
+        assert_eq!([180, 24 * 3600].map(shown), [[false, true], [true, true]]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::clients::{ClientGroup, Clients, ClientsRequest};
 use cairn_admin_api::api::metrics::{HistoryRequest, MetricsHistory, Traffic};
+use cairn_admin_api::api::problem::{Problem, Severity};
 use cairn_admin_api::api::repair::RepairJob;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::Verdict;
@@ -33,6 +34,7 @@ const CLEAR_BELOW: &str = "\x1b[J";
 struct Snapshot<'a> {
     safety: String,
     verdict: Verdict,
+    problems: Vec<Problem>,
     jobs: Vec<&'a RepairJob>,
     #[serde(flatten)]
     history: &'a MetricsHistory,
@@ -43,6 +45,7 @@ impl<'a> Snapshot<'a> {
         Self {
             safety: safety::sentence(status),
             verdict: status.verdict(),
+            problems: status.problems(),
             jobs: jobs::active(&status.repair.jobs).collect(),
             history,
         }
@@ -111,10 +114,11 @@ fn render_clients(clients: &Clients, by: ClientGroup) -> String {
     text.into()
 }
 
-fn render(Snapshot { safety, verdict, jobs, history }: &Snapshot<'_>) -> String {
+fn render(Snapshot { safety, problems, jobs, history, .. }: &Snapshot<'_>) -> String {
     let (mut text, now, space) = (Text::default(), &history.latest, &history.space);
     text.line(safety);
-    text.list(verdict.caveats().map(|finding| finding.message.clone()).chain(traffic::missing_nodes(history)));
+    let shown = problems.iter().filter(|problem| problem.severity > Severity::Hint);
+    text.list(shown.map(|problem| output::escape(&problem.message)).chain(traffic::missing_nodes(history)));
     text.line("");
     let mut row = |label, value: String, of: fn(&Traffic) -> Option<f64>| {
         let values: Vec<_> = history.points.iter().map(|point| of(&point.traffic)).collect();

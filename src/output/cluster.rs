@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::drive::{Drive, DriveCondition};
 use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::problem::ProblemKind;
 use cairn_admin_api::api::quorum::NoQuorumReport;
 use cairn_admin_api::client::ClientError;
 use cairn_admin_api::format::advice::error_summary;
@@ -19,7 +20,7 @@ pub fn print_no_quorum(
 ) -> anyhow::Result<ExitCode> {
     let ClientError::NoQuorum(report) = error else { return Err(error.into()) };
     let mut text = Text::default();
-    text.line(format!("NO QUORUM: {}", report.quorum.summary()));
+    text.line(format!("NO QUORUM: {} [{}]", report.quorum.summary(), ProblemKind::NoQuorum.name()));
     text.list(&report.reasons);
     text.line("What to do:");
     text.list(&report.remedies);

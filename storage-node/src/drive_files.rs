@@ -200,7 +200,7 @@ impl DriveFiles {
             format!("detached: {} {seen}, so writes to the drive would be lost at the next start", path.display())
                 .into();
         if self.detached.set(Detachment { reason: reason.clone(), cause }).is_ok() {
-            tracing::error!(%reason, "a drive has failed, and repair copies out what is still open; run `cairn doctor` before a restart");
+            tracing::error!(%reason, "a drive has failed, and repair copies out what is still open; run `cairn status` before a restart");
         }
     }
 

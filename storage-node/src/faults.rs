@@ -110,7 +110,7 @@ impl FaultTracker {
     fn set_read_only(&self, fault: Fault) {
         // Keep the first reason. Later errors are probably its consequences.
         if self.read_only.set(fault.clone()).is_ok() {
-            tracing::error!(drive = %self.drive, reason = %fault, "the drive is now read-only; check the disk, then follow the advice of `cairn doctor`");
+            tracing::error!(drive = %self.drive, reason = %fault, "the drive is now read-only; check the disk, then follow the advice of `cairn status`");
         }
     }
 }

@@ -182,7 +182,7 @@ async fn unmounted_directory_stops_no_write_and_catches_up() {
         assert!(text.contains(part), "{text}");
     }
     let (text, _) = server.cli(&["doctor"]);
-    assert!(text.contains("Warnings:\n  - the external backup has been failing"), "{text}");
+    assert!(text.contains("Note      the external backup has been failing"), "{text}");
     let metrics = cairn_harness::s3::unsigned("GET", &metrics, "".into()).await.ok();
     assert!(String::from_utf8_lossy(&metrics).contains("cairn_backup_failing{target=\"external\"} 1"), "{metrics:?}");
 

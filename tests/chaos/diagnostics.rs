@@ -95,7 +95,7 @@ async fn a_surviving_leader_reports_the_lost_quorum_before_and_after_its_restart
     // Just after the kill, gossip still reports the node as alive. The status must count it as down nevertheless.
     testbed.kill("three");
     let (text, _) = testbed.run("one", "cairn status");
-    assert!(text.contains("2 of 3 alive, 3 voters (target 3), writes survive the loss of 0 more"), "{text}");
+    assert!(text.contains("2 of 3 alive, 3 voters (target 3), writes stop if a voter fails"), "{text}");
     page::run(testbed, page::section(TROUBLESHOOTING, "A node is down"));
 
     testbed.kill("two");
@@ -202,7 +202,7 @@ fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
     fs::rename(&drives[2], home.path().join("detached")).unwrap();
     fs::create_dir(&drives[2]).unwrap();
     let report = wait_for(|| server.cli(&["doctor"]).0, "does not accept writes");
-    let replace = format!("cairn drive replace {} DIR", drive_at(&server, &drives[2])["id"].as_str().unwrap());
+    let replace = format!("cairn drive replace {} DIR", drives[2].display());
     assert!(report.contains("mounted") && report.contains(&replace), "{report}");
     assert_eq!(drive_at(&server, &drives[2])["available_bytes"], Value::Null);
     let (text, _) = server.cli(&["drive", "identify", "m3/c"]);

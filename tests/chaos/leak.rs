@@ -64,11 +64,11 @@ fn forge_link(secret: &[u8; 32], access_key: &str, added: u64) -> String {
 }
 
 /// The address of a node's console.
-struct Console(String);
+pub(crate) struct Console(String);
 
 impl Console {
     /// Returns the cookie if the link is accepted.
-    async fn log_in(&self, token: &str) -> Option<String> {
+    pub(crate) async fn log_in(&self, token: &str) -> Option<String> {
         let request = hyper::Request::post(format!("{}/login-link", self.0))
             .header("host", self.0.trim_start_matches("http://"))
             .header("sec-fetch-site", "same-origin")
@@ -80,14 +80,18 @@ impl Console {
     }
 
     async fn accepts(&self, cookie: &str) -> bool {
-        let request = hyper::Request::get(format!("{}/buckets", self.0))
+        self.get("/buckets", cookie).await.status() == 200
+    }
+
+    pub(crate) async fn get(&self, path: &str, cookie: &str) -> hyper::Response<Bytes> {
+        let request = hyper::Request::get(format!("{}{path}", self.0))
             .header("host", self.0.trim_start_matches("http://"))
             .header("cookie", cookie);
-        send_raw(request.body(Bytes::new()).unwrap()).await.status() == 200
+        send_raw(request.body(Bytes::new()).unwrap()).await
     }
 }
 
-async fn login_link(client: &S3, endpoint: &str) -> (Console, String) {
+pub(crate) async fn login_link(client: &S3, endpoint: &str) -> (Console, String) {
     let link: LoginLink = serde_json::from_value(client.post_admin("console/link", &json!({})).await).unwrap();
     let link = link.resolve(endpoint).unwrap();
     let (address, token) = link.split_once("/login?token=").unwrap();

@@ -43,6 +43,7 @@ mod packing;
 mod pages;
 mod platforms;
 mod power_failure;
+mod problems;
 mod profiles;
 mod quota;
 mod recover;

@@ -184,7 +184,7 @@ fn doctor_reports_clock_skew() {
         code == 3
             && clock.contains("10.0.0.2:7000")
             && clock.contains("s ahead of the others")
-            && clock.contains("NTP"),
+            && cli_output.contains("Next      Synchronize the clock on node 10.0.0.2:7000 with NTP"),
         "{cli_output}"
     );
     assert_eq!(cli_output.matches("the clock of node").count(), 1, "{cli_output}");

@@ -19,19 +19,19 @@ use crate::CAIRN;
 const MACHINES: [&str; 3] = ["one", "two", "three"];
 
 /// The certificate flags for `cairn server`.
-const CERT_FLAGS: &str =
+pub(crate) const CERT_FLAGS: &str =
     "--node-cert /etc/cairn/node.crt --node-key /etc/cairn/node.key --node-ca /etc/cairn/nodes-ca.crt";
 
 /// Allows for several reloads of the certificate files, which happen every ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates a CA and one shared node certificate, and installs them on each machine.
-fn certify(testbed: &Testbed, machines: &[&str]) {
+pub(crate) fn certify(testbed: &Testbed, machines: &[&str]) {
     certify_until(testbed, machines, 700_000);
 }
 
 /// Like [`certify`], but the node certificate expires on `day`, counted from the Unix epoch.
-fn certify_until(testbed: &Testbed, machines: &[&str], day: u64) {
+pub(crate) fn certify_until(testbed: &Testbed, machines: &[&str], day: u64) {
     let (authority_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -64,7 +64,7 @@ async fn node_tls_is_enabled_by_rolling_restart() {
     let section = "\n[node_tls]\ncertificate = \"node.crt\"\nkey = \"node.key\"\nauthorities = \"nodes-ca.crt\"\n";
     let mut written = 0;
     for (step, expected) in
-        [(format!("{section}allow_plaintext = true\n"), "remove `allow_plaintext`"), (section.to_owned(), "")]
+        [(format!("{section}allow_plaintext = true\n"), "Remove `allow_plaintext`"), (section.to_owned(), "")]
     {
         for (at, machine) in MACHINES.into_iter().enumerate() {
             let file = testbed.path(machine, "/etc/cairn/node.toml");

@@ -74,10 +74,11 @@ async fn rebuild_continues_after_its_task_has_panicked() {
         fs::remove_dir_all(home.path().join(format!("drive-{lost}"))).unwrap();
         let server = launch.clone().args(&["--panic-at", failpoint, "--metrics", "127.0.0.1:0"]).start();
         server.wait_until_redundant(TIMEOUT);
-        let report = format!("\"{task}\" was restarted after a panic (1 so far; last: failpoint {failpoint})");
+        let parts =
+            [format!("\"{task}\" was restarted after a panic"), format!("1 so far; last: failpoint {failpoint}")];
         for (command, expected_code) in [(&["repair", "status"][..], 0), (&["doctor"], 3)] {
             let (output, code) = server.cli(command);
-            assert!(code == expected_code && output.contains(&report), "{output}");
+            assert!(code == expected_code && parts.iter().all(|part| output.contains(part)), "{output}");
         }
         let metrics = cairn_harness::s3::unsigned("GET", &server.metrics(), Bytes::new()).await.ok();
         assert!(String::from_utf8_lossy(&metrics).contains("\ncairn_tasks_restarted 1\n"));

@@ -383,8 +383,12 @@ fn replaced_disk_is_still_copied_if_its_mirror_dies() {
         fs::remove_dir_all(&drives[1]).unwrap();
         let server = launch.start();
         until_node("repair resumes", async || server.cli(&["repair", "resume"]).1 == 0).await;
-        let is_emptied = |status: &Value| drive(status, &drives[0]).is_none_or(|it| it["chunks"] == 0);
-        until_status(&server, "the old drive is emptied", is_emptied).await;
-        assert_eq!(readable(&server, 1).await, [0].into());
+        // The old drive is not emptied, because the second copy has no drive to go to.
+        let is_copied = |status: &Value| drive(status, &new).is_some_and(|it| it["chunks"] == 1);
+        until_status(&server, "the new drive has a copy", is_copied).await;
+        until_status(&server, "the copy is committed", |status| status["repair"]["chunks_rebuilt"] == 1).await;
+        server.kill();
+        shell(r#"umount "$1" && rm -r "$1""#, &drives[0]);
+        assert_eq!(readable(&launch.start(), 1).await, [0].into());
     });
 }

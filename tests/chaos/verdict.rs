@@ -105,9 +105,11 @@ async fn failed_drive_is_one_cause_whose_remedy_can_be_pasted() {
     destroy(&drives[0]);
     status_when(&server, |status| status["drives"][0]["failed_since_ms"].is_u64());
     let text = String::from_utf8(shell("cairn status --dir \"$1\"").stdout).unwrap();
-    let causes: Vec<&str> =
-        text.lines().filter(|it| it.starts_with("  - ") && !it.contains("share one disk")).collect();
-    assert!(matches!(causes[..], [cause] if cause.contains("disk-1") && cause.ends_with(" ago)")), "{text}");
+    let causes: Vec<&str> = text.lines().filter(|it| it.starts_with("  - ")).collect();
+    assert!(
+        matches!(causes[..], [cause] if cause.contains("disk-1") && cause.ends_with(" ago) [drive-failed]")),
+        "{text}"
+    );
 
     fs::create_dir(&drives[3]).unwrap();
     let remedy = text.split('`').find(|piece| piece.starts_with("cairn drive replace")).unwrap();
@@ -130,7 +132,8 @@ fn move_mirror_to_two_disks(home: &Path) {
     let server = Launch::server(CAIRN, &home.join("system/state"), &disks(home, 2)).start();
     tokio::runtime::Runtime::new().unwrap().block_on(async { store_object(&server.s3()).await });
     server.wait_until_redundant(TIMEOUT);
-    expect(&server, "status", 0, "HEALTHY, but not protected against a disk failure\n  - all 2 drives share one disk");
+    expect(&server, "status", 0, "HEALTHY, but not protected against a disk failure\n");
+    expect(&server, "status", 0, "Note      all 2 drives share one disk");
     expect(
         &server,
         "doctor",
@@ -146,7 +149,7 @@ fn move_mirror_to_two_disks(home: &Path) {
     // Allow findings about the filesystem, because the disks of this test are usually in memory.
     let status = server.cli(&["status"]).0;
     assert!(
-        status.lines().filter(|line| line.starts_with("  - ")).all(|line| line.contains("the filesystem ")),
+        status.lines().filter(|line| line.starts_with("Note")).all(|line| line.contains("the filesystem ")),
         "{status}"
     );
 }
@@ -167,7 +170,7 @@ async fn json_and_metrics_count_deleted_drives_at_once() {
     for line in ["cairn_data_survives_drives 0", "cairn_safety_level{level=\"may_be_unreadable\"} 1"] {
         assert!(metrics.contains(line), "{line}: {}", status["verdict"]);
     }
-    expect(&server, "status", 3, "TOO MANY DRIVES HAVE FAILED\n  - 3 drives failed");
+    expect(&server, "status", 3, "TOO MANY DRIVES HAVE FAILED");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -279,7 +279,7 @@ def test_killed_node_is_lost_rebuilt_and_removed(server, tab):
     expect(card(tab, victim["id"])).to_contain_text("left to rebuild")
     tab.expect_text("not fully redundant")
     warning = tab.locator(".notice").filter(has_text="not fully redundant")
-    expect(warning.locator("li")).to_have_text([re.compile("Node .* is down, since ")])
+    expect(warning.locator("[data-problem=node-down] .sentence")).to_have_text([re.compile(r"Node .* is down, .* Since ")])
     assert warning.bounding_box()["y"] < tab.locator(".map").bounding_box()["y"]
     tab.audit("cluster-lost")
     set_repair(tab, "Resume")

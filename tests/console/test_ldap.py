@@ -73,7 +73,7 @@ def test_menu_follows_the_mapped_group(server, new_tab):
 
     server.cairn("policy", "attach", "CairnReadOnlyAccess", "--group", "writers")
     tab.reload()
-    expect(menu(tab)).to_have_text(["Overview", "Cluster", "Buckets", "Transfers", "Access", "My keys", "Activity"])
+    expect(menu(tab)).to_have_text(["Overview", "Drives", "Buckets", "Transfers", "Access", "My keys", "Activity"])
 
     server.cairn("sso", "revoke", "ldap")
     tab.reload()

@@ -105,8 +105,29 @@ def test_cluster_history_is_merged_and_names_a_node_that_is_down(new_tab):
         # The first node serves the console.
         os.kill(int(re.search(r"^node-3 +\w+ +(\d+)", server.banner, re.MULTILINE)[1]), signal.SIGKILL)
         tab.expect_text("which did not respond")
-        tab.expect_text("What to do")
+        expect(tab.locator("[data-problem=node-down]")).to_contain_text("Start node")
         tab.audit("overview-degraded")
+        tab.close()
+
+
+def test_failed_drive_leads_to_the_button_that_replaces_it(new_tab):
+    with Server("--drives", "3") as server:
+        make_traffic(server, "photos")
+        tab = new_tab(server).log_in()
+        pathlib.Path(server.dir, "drive-2").rename(pathlib.Path(server.home, "unmounted"))
+        problem = tab.locator("[data-problem=drive-failed]")
+        expect(problem.locator(".sentence")).to_contain_text("drive-2")
+        assert not re.search(r"[0-9a-f]{16}|os error", problem.inner_text()), problem.inner_text()
+        tab.audit("overview-drive-failed")
+        new = pathlib.Path(server.home, "new")
+        new.mkdir()
+        tab.open_dialog("Replace the drive")
+        tab.enter({"Directory": str(new)})
+        tab.scope.get_by_role("button", name="Replace the drive").click()
+        tab.expect_text("and replaces")
+        wait_for(lambda: server.cairn("status")["fully_redundant"])
+        tab.open()
+        expect(problem).to_have_count(0)
         tab.close()
 
 

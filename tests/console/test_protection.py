@@ -78,7 +78,7 @@ def expect_verdict(server, tab, case):
     wait_for(lambda: re.findall(r'cairn_protection_lapsed{protection="(\w+)"} 1', fetch(metrics).read().decode())
              == ([case.protection] if case else []))
     tab.reload()
-    expect(tab.locator(".safety.danger", has_text=case.headline) if case else tab.locator(".safety:not(.danger)")).to_be_visible()
+    expect(tab.locator(".safety h2", has_text=f"Needs attention: {case.headline}" if case else "Healthy")).to_be_visible()
     return " ".join(status)
 
 

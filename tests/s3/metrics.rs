@@ -110,8 +110,8 @@ async fn outgrown_memory_budget_is_reported() {
     let (_, _, text) = get(&server.metrics(), "GET", "/metrics");
     assert_eq!(value(&text, "cairn_memory_budget_bytes"), f64::from(512 << 20));
     assert_eq!(value(&text, "cairn_memory_budget_exceeded"), 1.0);
-    for command in ["status", "doctor"] {
-        let (text, _) = server.cli(&[command, "--json"]);
+    for command in [&["status"][..], &["doctor", "--json"]] {
+        let (text, _) = server.cli(command);
         assert_eq!(text.matches("Restart it with --memory 1GiB").count(), 1, "{text}");
     }
 }

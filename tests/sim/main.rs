@@ -198,6 +198,21 @@ fn sessions_survive_quorum_outage() {
 }
 
 #[test]
+fn broken_link_is_reported_until_it_is_repaired() {
+    with_large_stack(cluster::scenarios::broken_link);
+}
+
+#[test]
+fn healthy_server_and_cluster_show_no_problem_for_a_month() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    for machines in [1, 5] {
+        with_large_stack(move || cluster::scenarios::healthy_month(machines));
+    }
+}
+
+#[test]
 fn outage_of_fifty_minutes_moves_no_data() {
     if !cairn_harness::long_or_selected() {
         return;

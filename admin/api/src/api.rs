@@ -35,6 +35,7 @@ pub mod metrics;
 pub mod migration;
 pub mod node;
 pub mod placement;
+pub mod problem;
 pub mod profile;
 pub mod quarantine;
 pub mod quorum;

@@ -10,7 +10,6 @@ mod recovery;
 mod state;
 mod topology;
 mod upgrade;
-mod warning;
 
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::quorum::NoQuorumReport;
@@ -23,6 +22,7 @@ use self::map::Map;
 use super::{Route, overview, routes};
 use crate::context::Context;
 use crate::error::Result;
+use crate::layout;
 use crate::reply::{Page, Reply, Section};
 use crate::ui::{self, Command, Tone, icon, text};
 use crate::url::{Url, url};
@@ -68,18 +68,20 @@ pub static ROUTES: &[Route] = routes![
 
 async fn page(cx: &Context<'_>) -> Result<Reply> {
     let status = cx.admin(endpoints::GET_STATUS, &Empty {}).await?;
+    let title = layout::cluster_label(cx);
+    let what = if status.is_standalone() { "a drive" } else { "a node or a drive" };
     let upgrade = upgrade::notice(cx, &status.upgrade);
     let jobs = html! { div.stack.findings { (overview::jobs(&status)) } };
     let map = Map::new(&status).render(cx.parse("start")?.unwrap_or(0));
     let body = html! {
-        (ui::header("Cluster", "Select a node or a drive for its details and actions.", actions(cx, &status)))
-        div.stack.findings { (findings(&status)) (upgrade) }
+        (ui::header(title, format!("Select {what} for its details and actions."), actions(cx, &status)))
+        div.stack.findings { (findings(cx, &status)) (upgrade) }
         (summary(&status))
         @if status.nodes.len() <= SMALL_MAP_NODES_MAX { (map) (jobs) } @else { (jobs) (map) }
         (classes::card(&status))
         (backup::card(&status.backups))
     };
-    Ok(Page::new(Section::Cluster, "Cluster", body).live(REFRESH_SECONDS).into())
+    Ok(Page::new(Section::Cluster, title, body).live(REFRESH_SECONDS).into())
 }
 
 fn actions(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
@@ -101,14 +103,11 @@ fn summary(status: &ClusterStatus) -> Markup {
     let ClusterStatus { nodes, drives, metadata, .. } = status;
     let verdict = status.verdict();
     let alive = nodes.iter().filter(|node| node.is_alive()).count();
-    let voters = match nodes.len() {
-        1 => "Single node".to_owned(),
-        _ => format!(
-            "{}, of which {} more may fail",
-            counted(metadata.voters, "voter"),
-            verdict.metadata.nodes.unwrap_or(0)
-        ),
-    };
+    let voters = format!(
+        "{}, of which {} more may fail",
+        counted(metadata.voters, "voter"),
+        verdict.metadata.nodes.unwrap_or(0)
+    );
     let in_use = drives.iter().filter(|drive| drive.state != DriveState::Lost && drive.problem.is_none()).count();
     let in_state = |state| drives.iter().filter(|drive| drive.state == state).count();
     let others = format!("{} draining, {} lost", in_state(DriveState::Draining), in_state(DriveState::Lost));
@@ -120,22 +119,31 @@ fn summary(status: &ClusterStatus) -> Markup {
         }
         Some(..0) => "Some data may be unreadable".to_owned(),
         Some(_) if !status.has_chunks() => "No data is on the drives yet".to_owned(),
-        Some(drives) => format!("Survives the loss of {}", counted(drives, "more drive")),
+        Some(drives) => format!("The data {}", safety::margin(drives)),
     };
     html! {
         div.stats {
             (ui::stat("Redundancy", safety::label(verdict.level), margin))
-            (ui::stat("Nodes alive", format!("{alive} of {}", nodes.len()), voters))
+            @if !status.is_standalone() { (ui::stat("Nodes alive", format!("{alive} of {}", nodes.len()), voters)) }
             (ui::stat("Drives in use", format!("{in_use} of {}", drives.len()), others))
             (ui::stat("On the drives", stored, format!("With parity; erasure coding {}", status.standard)))
         }
     }
 }
 
-fn findings(status: &ClusterStatus) -> Markup {
+/// The problems that need attention, above the map. The overview has the others too.
+fn findings(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
+    let mut problems = status.problems();
+    problems.retain(|problem| problem.severity.needs_attention());
     html! {
-        (overview::recovery_banner(status))
-        (warning::notice(status))
+        @if let Some(worst) = problems.first() {
+            (ui::notice(overview::problems::tone(worst), html! {
+                strong { (text(&safety::sentence(status))) "." } (overview::problems::list(cx, status, &problems))
+            }))
+        }
+        @if status.unfinished_recovery().is_some_and(|recovery| recovery.drill) {
+            (ui::notice(Tone::Info, html! { "This is a restore drill. " a href=(url!("recovery")) { "Open the report" } }))
+        }
         @if status.repair.paused {
             (ui::notice(Tone::Warning, html! {
                 strong { "Repair is paused. " } "No data is rebuilt or moved until it is resumed."

@@ -1,10 +1,11 @@
 //! The first page: whether the data is safe, capacity, running jobs and traffic.
 
 mod charts;
+pub(super) mod problems;
 mod protection;
 mod safety;
 
-use cairn_admin_api::api::metrics::{Forecast, HistoryRequest, MetricsHistory};
+use cairn_admin_api::api::metrics::{HistoryRequest, MetricsHistory};
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind};
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::{ClusterStatus, Fullness};
@@ -32,9 +33,6 @@ pub static ROUTES: &[Route] = routes![
 /// The interval at which nodes take samples.
 const REFRESH_SECONDS: u32 = 5;
 
-/// Warn if the drives are forecast to be full in fewer days than this.
-const FULL_SOON_DAYS: u64 = 30;
-
 async fn page(cx: &Context<'_>) -> Result<Reply> {
     if !cx.may("cairn:GetStatus") {
         return Ok(Reply::Redirect(url!("buckets")));
@@ -48,8 +46,7 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
         (ui::heading("Overview"))
         // Wrap the optional parts in one element, so that a refresh keeps the charts when those parts come or go.
         div.stack {
-            (recovery_banner(&status))
-            (safety::banner(&status))
+            (safety::banner(cx, &status))
             @if let Some(pair) = status.standby.as_ref().filter(|pair| pair.role == StandbyRole::Standby) {
                 (ui::notice(Tone::Info, format!("Read-only: {}.", cairn_admin_api::format::standby::summary(pair))))
             }
@@ -116,7 +113,6 @@ fn capacity(status: &ClusterStatus, history: &Result<MetricsHistory>) -> Markup 
         Err(error) => return ui::card("Capacity", state, ui::failure(error)),
     };
     let total = space.used_bytes.saturating_add(space.free_bytes);
-    let is_urgent = matches!(space.forecast(), Forecast::Full { days: ..FULL_SOON_DAYS, .. });
     let body = html! {
         div.usage {
             p { span { strong { (bytes(space.used_bytes)) } " used, with parity and garbage" } span { (bytes(space.free_bytes)) " free" } }
@@ -130,24 +126,9 @@ fn capacity(status: &ClusterStatus, history: &Result<MetricsHistory>) -> Markup 
                 }
             }
         }
-        @if is_urgent {
-            (ui::notice(Tone::Warning, traffic::forecast(&space) + "."))
-        } @else {
-            p.muted { (icon("trending-up")) " " (traffic::forecast(&space)) "." }
-        }
+        p.muted { (icon("trending-up")) " " (traffic::forecast(&space)) "." }
     };
     ui::card("Capacity", state, body)
-}
-
-pub fn recovery_banner(status: &ClusterStatus) -> Markup {
-    html! {
-        @if let Some(recovery) = status.unfinished_recovery() {
-            (ui::notice(Tone::Warning, html! {
-                strong { "The recovery to " (recovery.recovered_at) " is unfinished. " }
-                "No space is freed until it is finished. " a href=(url!("recovery")) { "Open the report" }
-            }))
-        }
-    }
 }
 
 /// A card with the running jobs, or nothing.

@@ -7,10 +7,10 @@ use cairn_core::request::Requester;
 use cairn_state_machine::rows::trail::{FIRST_POSITION, SecurityEventsRow, shorten};
 use serde::{Deserialize, Serialize};
 
-use super::DETAILS_MAX;
+use super::LINES_MAX;
 use crate::trail;
 
-/// With [`DETAILS_MAX`] lines and the line about a removal, a message stays below the 2,000 characters that some chat servers accept.
+/// With [`LINES_MAX`] lines and the line about a removal, a message stays below the 2,000 characters that some chat servers accept.
 /// A thief could otherwise make it undeliverable with long names.
 const LINE_BYTES_MAX: usize = 250;
 
@@ -38,7 +38,7 @@ pub fn pending(events: &SecurityEventsRow, earlier: u64, sent: Option<LastEvent>
     let sent = sent.filter(|sent| sent.number < first_number || numbered().any(|(event, _)| event == *sent));
     let known = earlier.max(sent.map_or(0, |sent| sent.number));
     let (last, _) = numbered().last().filter(|(last, _)| last.number > known)?;
-    let shown = Vec::from_iter(numbered().filter(|(event, _)| event.number > known).take(DETAILS_MAX));
+    let shown = Vec::from_iter(numbered().filter(|(event, _)| event.number > known).take(LINES_MAX));
     let mut text = String::from_iter(shown.iter().map(|(_, record)| line(&trail::to_change(FIRST_POSITION, record))));
     let omitted = last.number - known - shown.len() as u64;
     if omitted > 0 {

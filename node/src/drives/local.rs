@@ -119,7 +119,7 @@ pub enum ClearError {
     Replaced,
     #[error(
         "taking the drive back opens all drives of its node again, but {0} is detached or cannot be read. Nothing was changed: \
-         see `cairn doctor`"
+         see `cairn status`"
     )]
     Unsafe(String),
 }

@@ -448,12 +448,12 @@ async fn must_be_drained(
         && registry.is_needed(store.drive(), working).await?)
 }
 
-/// A warning if the new drive is on the same device as one of `others`. `cairn doctor` applies the same rule.
+/// A warning if the new drive is on the same device as one of `others`. `cairn status` applies the same rule.
 fn shared_device_note(new: &Path, mut others: impl Iterator<Item = PathBuf>) -> Option<String> {
     let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
     let new_device = device(new)?;
     let is_shared = others.any(|other| device(&other) == Some(new_device));
-    is_shared.then(|| format!("{} shares a device with another drive: see `cairn doctor`", new.display()))
+    is_shared.then(|| format!("{} shares a device with another drive: see `cairn status`", new.display()))
 }
 
 #[cfg(test)]

@@ -37,7 +37,16 @@ pub(super) struct Counts {
 
 pub async fn get(kms: Arc<Kms>, _: Empty) -> Result<Vec<KeyUsage>> {
     let view = kms.nodes.client.read().await?.into_rows_only();
-    let counts = count(&view, &kms).await?;
+    list(&view, &kms).await
+}
+
+/// Like [`get`], but from this node's rows, so that it needs no quorum.
+pub async fn of_local_rows(kms: &Kms) -> Result<Vec<KeyUsage>> {
+    list(&kms.nodes.client.read_stale().into_rows_only(), kms).await
+}
+
+async fn list(view: &View, kms: &Kms) -> Result<Vec<KeyUsage>> {
+    let counts = count(view, kms).await?;
     let mut usage = Vec::new();
     for (MasterKeyId { name, version }, Counts { versions, uploads, undecryptable }) in counts {
         usage.push(KeyUsage { name, vault_version: version, versions, uploads, undecryptable });

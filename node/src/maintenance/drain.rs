@@ -232,7 +232,7 @@ impl Drainer {
             )));
         }
         let imports = &self.status.imports;
-        let advice = imports.keys_advice().filter(|_| resolve(imports.state_dir()).starts_with(resolve(dir)));
+        let advice = imports.keys_problem().filter(|_| resolve(imports.state_dir()).starts_with(resolve(dir)));
         advice.map_or(Ok(()), |advice| Err(conflict(advice)))
     }
 

@@ -3,7 +3,7 @@
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
-use super::{process, register};
+use super::{process, register, status};
 
 pub fn text() -> String {
     let mut registry = Registry::default();
@@ -11,6 +11,7 @@ pub fn text() -> String {
     let cairn = registry.sub_registry_with_prefix("cairn");
     register::gauge(cairn, "ready", "Whether this node is ready to serve requests", 0);
     register::gauge(cairn, "status_known", "Whether the cluster status was available for this scrape", 0);
+    status::needs_attention(cairn, None);
     register::gauge(cairn, "halted", "Whether this node has halted, because applying a log entry panicked", 1);
     let mut text = String::new();
     encode(&mut text, &registry).expect("writing to a string cannot fail");

@@ -1,5 +1,7 @@
 //! The cluster status as metrics: redundancy of data and metadata, usage, drives, nodes and repair.
 
+use std::collections::BTreeMap;
+
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::status::ClusterStatus;
@@ -13,6 +15,7 @@ use crate::metrics::register::{Labels, counter, counters, gauge, gauges};
 pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     let version = vec![("version", status.version.clone())];
     gauges(registry, "build", "Always 1; the label holds the version", [(version, 1)]);
+    problems(registry, status);
     verdict(registry, &status.verdict());
     data(registry, status);
     degraded::register(registry, status);
@@ -39,6 +42,20 @@ pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     }
     let failing = status.alerts.iter().filter(|alert| alert.error.is_some()).count();
     gauge(registry, "alerts_failing", "Alerts whose receiver this node could not reach", failing as u64);
+}
+
+fn problems(registry: &mut Registry, status: &ClusterStatus) {
+    let mut counts = BTreeMap::<Labels, u64>::new();
+    for problem in status.problems() {
+        *counts.entry(vec![("name", problem.name), ("severity", problem.severity.to_string())]).or_default() += 1;
+    }
+    gauges(registry, "problems", "The problems that the status lists", counts);
+}
+
+/// `status` is `None` if it is not available.
+pub fn needs_attention(registry: &mut Registry, status: Option<&ClusterStatus>) {
+    let help = "Whether a problem is a warning or critical, or the status is not available";
+    gauge(registry, "needs_attention", help, u64::from(status.is_none_or(|it| it.verdict().needs_attention)));
 }
 
 fn verdict(registry: &mut Registry, verdict: &Verdict) {

@@ -17,6 +17,7 @@ use minicbor::{Decode, Encode};
 
 use crate::drives::local::LocalDrives;
 use crate::drives::report::StorageReport;
+use crate::inspection::Inspector;
 use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::certificates::ExpiryTimes;
@@ -99,6 +100,9 @@ pub struct NodeInfoResponse {
     /// Set if it has ignored the root key in its settings. The text is worded to follow the node's name.
     #[n(25)]
     pub root_key_warning: Option<String>,
+    /// Its latest `Inspection` as JSON.
+    #[n(32)]
+    pub inspection: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -125,6 +129,7 @@ pub struct NodeInfoService {
     jobs: OnceLock<Jobs>,
     memory: OnceLock<Arc<MemoryMonitor>>,
     root_key_warning: OnceLock<Option<String>>,
+    inspector: OnceLock<Arc<Inspector>>,
     raft: Arc<RaftServer>,
     transport_security: TransportSecurity,
     version_max: u8,
@@ -148,6 +153,7 @@ impl NodeInfoService {
             jobs: OnceLock::new(),
             memory: OnceLock::new(),
             root_key_warning: OnceLock::new(),
+            inspector: OnceLock::new(),
             raft,
             transport_security,
             version_max,
@@ -176,6 +182,10 @@ impl NodeInfoService {
 
     pub fn set_root_key_warning(&self, warning: Option<String>) {
         assert!(self.root_key_warning.set(warning).is_ok(), "the root key's warning is already set");
+    }
+
+    pub fn set_inspector(&self, inspector: Arc<Inspector>) {
+        assert!(self.inspector.set(inspector).is_ok(), "the inspector is already set");
     }
 
     pub fn set_ready(&self, ready: bool) {
@@ -222,6 +232,10 @@ impl NodeInfoService {
             stuck_jobs: self.jobs.get().map(Jobs::stuck).unwrap_or_default(),
             memory_warning: self.memory.get().and_then(|memory| memory.warning()),
             root_key_warning: self.root_key_warning.get().cloned().flatten(),
+            inspection: self
+                .inspector
+                .get()
+                .map(|inspector| serde_json::to_string(&inspector.latest()).expect("an inspection is serializable")),
             metadata_location: self
                 .local
                 .get()

@@ -68,6 +68,7 @@ impl ConsoleListener {
         let (address, s3) = (listener.local_addr()?, s3.map(|(_, bound)| bound));
         let config = ConsoleConfig {
             region,
+            is_standalone: false,
             url: settings.url.clone(),
             s3_url: settings.s3_url.clone(),
             s3_port: s3.map(|s3| s3.port()),
@@ -110,7 +111,9 @@ impl ConsoleListener {
 
     pub fn serve(&self, runtime: &NodeRuntime) -> io::Result<ConsoleServer> {
         let (cluster, clock) = (runtime.store.identity.cluster, runtime.admin.status().clock.clone());
-        let console = Arc::new(Console::new(self.config.clone(), cluster, runtime.directory.clone(), clock));
+        let config =
+            ConsoleConfig { is_standalone: runtime.admin.status().cluster_view.is_none(), ..self.config.clone() };
+        let console = Arc::new(Console::new(config, cluster, runtime.directory.clone(), clock));
         let (listener, stop) = (restart::duplicate_listener(&self.listener)?, CancellationToken::new());
         let serving = runtime.gateway().serve_frontend(listener, console.clone(), stop.clone().cancelled_owned());
         Ok(ConsoleServer {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_admin_api::api::status::undecryptable_keys_advice;
+use cairn_admin_api::format::problem::undecryptable_keys;
 use cairn_core::share::FairSemaphore;
 use cairn_erasure::StripeReader;
 use cairn_events::Targets;
@@ -171,11 +171,11 @@ impl<'a> Shared<'a> {
     fn notices(&self) -> anyhow::Result<Vec<String>> {
         let mut notices = self.core.local_drives.notices().to_vec();
         let undecryptable = self.secret_cipher.count_undecryptable(&self.core.client.read_stale())?;
-        notices.extend(undecryptable_keys_advice(undecryptable));
+        notices.extend(undecryptable_keys(undecryptable).map(|problem| problem.to_string()));
         let warnings = self.memory.warning().into_iter().chain(self.core.root_key.warning.clone());
         notices.extend(warnings.map(|warning| format!("this node {warning}")));
         notices.extend(self.core.root_key.notices.iter().cloned());
-        notices.extend(self.env.imports.keys_advice());
+        notices.extend(self.env.imports.keys_problem().map(|problem| problem.to_string()));
         Ok(notices)
     }
 
@@ -260,6 +260,8 @@ impl<'a> Shared<'a> {
             earlier: Default::default(),
             backup_interval: env.backup.interval,
             delays: Default::default(),
+            growth: Default::default(),
+            inspector: Default::default(),
             alerts: Default::default(),
             margins: MarginTracker::start(core.client.clone()),
         };
@@ -310,6 +312,7 @@ impl<'a> Shared<'a> {
         peers.node_info.set_jobs(self.env.jobs.clone());
         peers.node_info.set_memory(self.memory.clone());
         peers.node_info.set_root_key_warning(core.root_key.warning.clone());
+        peers.node_info.set_inspector(admin.status().inspector.clone());
         peers.node_info.set_ready(true);
     }
 

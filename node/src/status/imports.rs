@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_core::FaultReporter as _;
 use cairn_core::{BucketName, ChunkName, DriveId, StripeId};
@@ -68,8 +69,13 @@ impl StatusService {
         Ok(target.is_some_and(|row| row.address == TAKEOVER_ADDRESS))
     }
 
-    /// What MinIO's files may contain that this server lacks. Each call examines the files, because MinIO may have run again.
+    /// What MinIO's files may contain that this server lacks, with advice.
     pub async fn uncopied_from_minio(&self) -> Result<Vec<String>> {
+        Ok(self.compare_with_minio().await?.into_iter().map(|found| difference_from_minio(found).to_string()).collect())
+    }
+
+    /// Examines MinIO's files, because MinIO may have run again, and keeps the differences for the status.
+    pub(super) async fn compare_with_minio(&self) -> Result<Vec<String>> {
         let recorded = TakeoverRow::get(&self.client.read_stale(), &())?;
         let (Some(recorded), true) = (recorded, self.has_takeover_target()?) else { return Ok(Vec::new()) };
         let imports = self.imports.clone();
@@ -80,17 +86,22 @@ impl StatusService {
         let found =
             tokio::time::timeout(COMPARE_TIMEOUT, comparing).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let found = found.unwrap_or_else(|error| vec![format!("cannot read MinIO's files: {error}")]);
-        let advice = "To copy a bucket under a new name, see `cairn migrate start --help`. To end this warning, run `cairn target rm minio --force`";
-        Ok(found.into_iter().map(|warning| format!("{warning}. {advice}")).collect())
+        self.earlier.minio_differences.lock().clone_from(&found);
+        Ok(found)
     }
 
-    pub(super) async fn takeover_warnings(&self, status: &ClusterStatus) -> Result<Vec<String>> {
-        let mut warnings = self.uncopied_from_minio().await?;
-        if status.data.stripes_lost > 0 && self.has_takeover_target()? {
-            warnings.push("MinIO's files may have intact copies of the lost objects. To copy a bucket again under a new name, see `cairn migrate start --help`".to_owned());
+    pub(super) fn takeover_problems(&self, status: &ClusterStatus) -> Result<Vec<Problem>> {
+        let mut problems = Vec::from_iter(self.imports.keys_problem());
+        if !self.has_takeover_target()? {
+            return Ok(problems);
         }
-        warnings.extend(self.imports.keys_advice());
-        Ok(warnings)
+        problems.extend(self.earlier.minio_differences.lock().iter().cloned().map(difference_from_minio));
+        if status.data.stripes_lost > 0 {
+            let message = "MinIO's files may have intact copies of the lost objects";
+            let next = "To copy a bucket again under a new name, see `cairn migrate start --help`.";
+            problems.push(Problem::new(ProblemKind::MinioFiles, Severity::Note, message, next));
+        }
+        Ok(problems)
     }
 
     /// Keeps migrations away from the current drives and backup directory. These can be added while the server runs, even inside
@@ -163,4 +174,10 @@ impl StatusService {
             .map_err(|_| conflict("a drive does not respond"))?;
         reads.map(drop).map_err(|error| conflict(format_args!("the data is not fully redundant: {error}")))
     }
+}
+
+fn difference_from_minio(message: String) -> Problem {
+    let next = "To copy a bucket under a new name, see `cairn migrate start --help`. To end this warning, run `cairn target rm minio \
+                --force`.";
+    Problem::new(ProblemKind::MinioFiles, Severity::Note, message, next)
 }

@@ -1,4 +1,4 @@
-//! Probes every node for `cairn doctor`: its release, clock, TLS mode, certificates and S3 endpoint.
+//! Probes every node: its release, clock, TLS mode, certificates and S3 endpoint.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -59,21 +59,27 @@ async fn check(
         check.certificates = certificates.expiry().into();
         check.version = Some(env!("CARGO_PKG_VERSION").to_owned());
     }
-    if let Some(address) = cluster.and(node.s3.as_deref()).and_then(socket_address) {
-        check.s3_problem = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-            Ok(Ok(_)) => None,
-            Ok(Err(error)) => Some(format!("{address}: {error}")),
-            Err(_) => Some(format!("{address}: timed out after {CONNECT_TIMEOUT:?}")),
-        };
+    if cluster.is_some() {
+        check.s3_problem = s3_problem(node).await;
     }
     check
+}
+
+/// Why no connection can be made to the S3 endpoint of a node.
+pub async fn s3_problem(node: &Node) -> Option<String> {
+    let address = socket_address(node.s3.as_deref()?)?;
+    match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => None,
+        Ok(Err(error)) => Some(format!("{address}: {error}")),
+        Err(_) => Some(format!("{address}: timed out after {CONNECT_TIMEOUT:?}")),
+    }
 }
 
 fn socket_address(endpoint: &str) -> Option<SocketAddr> {
     endpoint.split_once("://")?.1.parse().ok()
 }
 
-fn peer_tls(transport_security: TransportSecurity) -> PeerTls {
+pub(super) fn peer_tls(transport_security: TransportSecurity) -> PeerTls {
     match transport_security {
         TransportSecurity::Plaintext => PeerTls::Never,
         TransportSecurity::Mixed => PeerTls::Mixed,

@@ -1,6 +1,7 @@
 //! Gathers the observations for the verdict: from the repair leader, from every node, and from the local rows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use cairn_admin_api::Empty;
@@ -11,7 +12,7 @@ use cairn_admin_api::api::status::{ClusterStatus, DegradedObjects, ObjectCount};
 use cairn_admin_api::api::verdict::SafetyLevel;
 use cairn_admin_api::format::safety::standard_tolerance;
 use cairn_core::fault::{Fault, FaultKind};
-use cairn_core::{DriveId, Geometry, NodeId};
+use cairn_core::{DriveId, Geometry, NodeId, WallTime};
 use cairn_metadata::query;
 use cairn_placement::Layout;
 use cairn_repair::execute::profile_change;
@@ -124,12 +125,11 @@ impl StatusService {
         Ok(backups)
     }
 
-    /// The status with its verdict. `leader` is the repair leader, if it is another node.
-    pub async fn assessed(&self, leader: Option<(&ClusterView, NodeId)>) -> Result<(ClusterStatus, Probes)> {
+    /// The status with its verdict and its problems. `leader` is the repair leader, if it is another node.
+    pub async fn assessed(&self, leader: Option<(&ClusterView, NodeId)>) -> Result<ClusterStatus> {
         self.local_drives.check_if_delayed().await;
-        let cluster = self.cluster_view.as_ref();
-        let (report, probes, broken_links) =
-            futures::join!(Box::pin(self.report_from(leader)), Probes::of_alive(cluster), self.broken_links());
+        let (report, (probes, probed), broken_links) =
+            futures::join!(Box::pin(self.report_from(leader)), self.timed_probes(), self.broken_links());
         let (report, leader_problem) = report?;
         let RepairReport { mut status, damage, mut unresponsive, faults_waiting, healing, .. } = report;
         unresponsive.extend(self.earlier.unreadable.lock().iter().copied());
@@ -196,7 +196,15 @@ impl StatusService {
         self.remember_level(verdict.level);
         status.set_verdict(verdict);
         self.add_durability(&mut status, &view, &shared_disks, healing)?;
-        Ok((status, probes))
+        self.describe(&mut status, &probes, &probed)?;
+        Ok(status)
+    }
+
+    /// Probes the nodes. Also returns the period, on this node's wall clock, within which they have answered.
+    async fn timed_probes(&self) -> (Probes, RangeInclusive<WallTime>) {
+        let started = self.clock.wall();
+        let probes = Probes::of_alive(self.cluster_view.as_ref()).await;
+        (probes, started..=self.clock.wall())
     }
 
     fn remember_level(&self, level: SafetyLevel) {

@@ -14,7 +14,6 @@ use cairn_core::{DriveId, NodeId};
 use cairn_metadata::MetadataStatus;
 use futures::future::join_all;
 
-use super::raft::snapshot_transfer;
 use crate::drives::report::StorageReport;
 use crate::peers::node_info::{self, NodeInfoResponse};
 use crate::peers::view::ClusterView;
@@ -117,7 +116,7 @@ impl Probes {
         }
     }
 
-    /// Corrects the liveness of the nodes, and adds the damage and the snapshot transfers that they report.
+    /// Corrects the liveness of the nodes, and adds the damage that they report.
     pub fn apply(&self, status: &mut ClusterStatus) {
         for node in &mut status.nodes {
             let liveness = match self.get(node) {
@@ -126,12 +125,6 @@ impl Probes {
                 _ => continue,
             };
             node.liveness = liveness;
-        }
-        for node in &status.nodes {
-            if let Some(Ok(NodeInfoResponse { snapshot: Some(progress), .. })) = self.get(node) {
-                let (name, progress) = (node.name(), snapshot_transfer(*progress));
-                status.advice.push(format!("node {name} is receiving the metadata from the leader: {progress}"));
-            }
         }
         for (id, damaged) in self.0.values().flatten().flat_map(|response| &response.damaged) {
             record_damage(status, *id, *damaged);

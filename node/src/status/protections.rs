@@ -18,6 +18,7 @@ use cairn_state_machine::{RowError, RowSource};
 
 use super::delays::Sample;
 use super::probe::Probes;
+use super::problems::owner;
 use super::{StatusService, transfers};
 use crate::drives::report::StorageReport;
 
@@ -149,7 +150,7 @@ impl StatusService {
                 lapses.push(Lapse {
                     protection: Protection::Certificate,
                     subject: node.id.clone(),
-                    message: format!("the {kind} certificate of node {} {state}", node.name()),
+                    message: format!("the {kind} certificate of {} {state}", owner(status, node)),
                     remedy: "Replace the files of the certificate, which are reloaded within seconds.".to_owned(),
                 });
             }

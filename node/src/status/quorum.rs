@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_admin_api::api::node::{DIVERGED_REMEDY, Liveness, Node, halted_remedy};
+use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity};
 use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::raft::{RaftRole, RaftStatus};
 use cairn_admin_api::api::status::ClusterStatus;
@@ -134,14 +135,18 @@ impl LocalState<'_> {
         } else if down.is_empty() || down.iter().any(|(node, _)| node.halted_at.is_none()) {
             advice.extend(remedies(&quorum, down.iter().any(|(_, error)| is_wiped(error))));
         }
+        let reasons: Vec<String> = down.iter().map(reason).collect();
+        let message = format!("there is no quorum, so no request is served: {}", quorum.summary());
+        let problem = Problem::new(ProblemKind::NoQuorum, Severity::Critical, message, advice.join(" "));
         Ok(NoQuorumReport {
+            problems: vec![problem.with_details(reasons.clone())],
             code: ErrorCode::NoQuorum,
             message: format!("no quorum: {}{list}; run `cairn status`", quorum.summary()),
             stale: format!(
                 "This report is from the local state of node {name} at log index {} and may be stale.",
                 metadata.applied_index
             ),
-            reasons: down.iter().map(reason).collect(),
+            reasons,
             remedies: advice,
             raft: without_leader(raft::status(self.node)),
             quorum,

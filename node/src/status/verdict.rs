@@ -17,13 +17,14 @@ use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, Lapse, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
 use cairn_admin_api::format::advice::ADD_DRIVE;
-use cairn_admin_api::format::{advice, counted, counted_phrase};
+use cairn_admin_api::format::{advice, counted, counted_phrase, safety};
 use cairn_core::fault::FaultKind;
 use cairn_core::{DriveId, Geometry};
 use cairn_metadata::NoWriteQuorum;
 use cairn_repair::margins::{Margin, Margins};
 use cairn_state_machine::rows::profile::ProfileId;
 
+use super::problems::owner;
 use crate::config::host::MountReport;
 use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
@@ -95,6 +96,12 @@ impl Findings {
         self.0.push(SafetyFinding { is_effect: level <= AtRisk, ..SafetyFinding::new(kind, level, message) });
     }
 
+    /// Adds the failure of a node that has a remedy of its own.
+    fn add_for_node(&mut self, kind: FindingKind, level: SafetyLevel, node: &Node, message: String, remedy: String) {
+        let (subject, remedy) = (Some(node.id.clone()), Some(remedy));
+        self.0.push(SafetyFinding { subject, remedy, ..SafetyFinding::new(kind, level, message) });
+    }
+
     fn level(&self) -> SafetyLevel {
         self.0.iter().map(|finding| finding.level).max().unwrap_or(Safe)
     }
@@ -131,19 +138,28 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     check_profiles(seen, &mut findings);
     check_disks(seen, &mut findings);
     check_mounts(seen, &mut findings);
-    check_spread(seen, &mut findings);
     metadata::check(seen, &mut findings);
+
+    // The checks above do not depend on each other. The following two findings matter only if nothing worse was found.
+    if let Some(finding) = incomplete_stripes(seen)
+        && finding.level > findings.level()
+    {
+        findings.0.push(finding);
+    }
     let level = findings.level();
+    if level.is_healthy() {
+        check_spread(seen, &mut findings);
+    }
     let Findings(mut findings) = findings;
     findings.sort_by_key(|finding| Reverse((finding.level, finding.kind == FindingKind::NoVolume)));
     // Replace ids with names, except in the reason for being read-only, because `--without` needs the ids.
-    let read_only = seen.read_only.as_ref().map(ToString::to_string);
-    for finding in findings.iter_mut().filter(|finding| read_only.as_ref() != Some(&finding.message)) {
+    for finding in findings.iter_mut().filter(|it| seen.read_only.is_none() || it.kind != FindingKind::ReadOnly) {
         finding.message = seen.names.replace_ids(&finding.message);
     }
     Verdict {
         level,
-        needs_attention: !level.is_healthy() || status.capacity.is_full() || !seen.lapses.is_empty(),
+        // The list of problems decides this, once it has been made.
+        needs_attention: !level.is_healthy(),
         lapses: seen.lapses.clone(),
         findings,
         data,
@@ -262,23 +278,19 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
         let name = node.name();
         if let Some(seen) = &node.diverged {
             let message = format!("node {name} has diverged: {seen}");
-            findings.add_with_remedy(
-                FindingKind::Diverged,
-                SafetyLevel::Diverged,
-                message,
-                format!("{DIVERGED_REMEDY}."),
-            );
+            let remedy = format!("{DIVERGED_REMEDY}.");
+            findings.add_for_node(FindingKind::Diverged, SafetyLevel::Diverged, node, message, remedy);
             continue;
         }
         if let Some(index) = node.halted_at {
             let message = format!("node {name} has halted, because applying log entry {index} panicked");
             let remedy = "The other nodes have applied the entry: start the halted node with their release. If it has that already, \
                           stop it, run `cairn recover rejoin` with its settings, and start it.";
-            findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
+            findings.add_for_node(FindingKind::MetadataDegraded, Degraded, node, message, remedy.to_owned());
             continue;
         }
         if let Some(error) = &node.metadata_error {
-            let message = format!("node {name} cannot read or write a part of its metadata: {error}");
+            let message = format!("{} cannot read or write a part of its metadata: {error}", owner(seen.status, node));
             let (level, remedy) = match seen.has_lost_rows {
                 true => (SafetyLevel::Lost, LOST_ROWS_REMEDY),
                 false => (Degraded, "Check its drives and their free space."),
@@ -416,14 +428,15 @@ pub(super) fn first_parity(status: &ClusterStatus) -> Option<Geometry> {
     (usable >= 2).then(|| Geometry::standard_for(usable))
 }
 
-fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
+/// Stripes that survive fewer failures than their geometry provides for.
+fn incomplete_stripes(seen: &Observations<'_>) -> Option<SafetyFinding> {
     let incomplete = seen.stripes().filter(|(_, geometry, margin)| margin.drives < geometry.tolerance() as i32);
-    if let Some(least) = incomplete.map(|(.., margin)| margin.drives).min()
-        && shortfall(least) > findings.level()
-    {
-        let message = format!("some stripes lack chunks, and survive the loss of {}", counted(least, "more drive"));
-        findings.add_effect(FindingKind::ChunksMissing, shortfall(least), message);
-    }
+    let least = incomplete.map(|(.., margin)| margin.drives).min()?;
+    let message = format!("some data lacks chunks, and {}", safety::margin(least));
+    Some(SafetyFinding { is_effect: true, ..SafetyFinding::new(FindingKind::ChunksMissing, shortfall(least), message) })
+}
+
+fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
     let usable = usable_drives(seen.status);
     let remedy = |wanted: Geometry| reencoding_remedy(seen.status, wanted, usable);
     let in_use = seen.profiles_in_use();
@@ -485,7 +498,7 @@ fn check_spread(seen: &Observations<'_>, findings: &mut Findings) {
         }
         (margin.zones == Some(0) && could_survive(profile, geometry, |node| &node.zone)).then_some("in too few zones")
     });
-    if let Some(too_few) = too_few.filter(|_| findings.level().is_healthy()) {
+    if let Some(too_few) = too_few {
         let message = format!("some data is {too_few} to survive the loss of one");
         findings.add_with_remedy(
             FindingKind::TooFewNodes,
@@ -539,7 +552,7 @@ fn check_disks(seen: &Observations<'_>, findings: &mut Findings) {
         |drive: &&Drive| !is_unavailable(drive) && drive.id.parse().is_ok_and(|id: DriveId| largest.contains(&id));
     let remedy = match seen.status.drives.iter().rfind(is_shared) {
         Some(drive) => {
-            format!("To give a drive its own disk, {}.", advice::for_moving(drive))
+            format!("To give a drive its own disk, {}.", advice::for_moving(seen.status, drive))
         }
         None => "Give each metadata drive its own disk (docs/how-to/metadata-drives.md).".to_owned(),
     };

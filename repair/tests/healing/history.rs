@@ -296,7 +296,9 @@ fn snapshot_before_a_rewind_is_deleted_after_a_week() {
         configure(cluster, NO_WINDOW).await;
         let good = snapshot(cluster, "good").await;
         start_rewind(cluster, good.index).await;
-        finish_with_many_daemons(cluster, cluster.bucket).await;
+        let daemon = cluster.daemon().await;
+        until(cluster, "the rewind ends", || job(cluster, cluster.bucket).state != JobState::Running).await;
+        daemon.daemon.stop().await;
         let snapshots = || query::snapshots(&cluster.client.read_stale(), cluster.bucket).unwrap();
         // Skip most of the week, in which only sessions would be renewed.
         tokio::time::advance(Duration::from_secs(7 * DAY - 600)).await;

@@ -60,7 +60,7 @@ pub async fn run(args: &ConfirmClockArgs) -> anyhow::Result<ExitCode> {
     if !args.dry_run {
         text.line("Clock confirmed.");
         if let Some(warning) = status.clock.warning() {
-            text.line(warning);
+            text.line(warning.to_string());
         }
     }
     output::print(json, &Report { plan, status }, String::from(text))?;

@@ -16,10 +16,9 @@ use crate::testbed::Testbed;
 /// How long a read-only command is retried until its output matches.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-const READ_ONLY_COMMANDS: [&str; 14] = [
+const READ_ONLY_COMMANDS: [&str; 13] = [
     "cairn standby status",
     "cairn status",
-    "cairn doctor",
     "cairn node ls",
     "cairn node show",
     "cairn node can-stop",

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use cairn_node::config::address::Address;
 use cairn_node::config::join_token::JoinToken;
+use cairn_node::config::node::NodeConfig;
 use cairn_node::config::sources::Settings;
 use clap::{Args as _, FromArgMatches as _};
 use rustix::process::{Pid, Signal, kill_process};
@@ -59,8 +60,9 @@ pub struct Testbed {
 impl Testbed {
     pub fn new(program: &str, home: &Path) -> Self {
         static NEXT_NETWORK: AtomicU8 = AtomicU8::new(1);
-        let own = 1 + std::process::id() % 250;
-        let network = format!("127.{own}.{}.", NEXT_NETWORK.fetch_add(1, Ordering::Relaxed));
+        // Tests in namespaces each have their own process, so use as much of its id as fits.
+        let (pid, count) = (std::process::id(), NEXT_NETWORK.fetch_add(1, Ordering::Relaxed));
+        let network = format!("127.{}.{}.", 1 + pid % 250, (pid / 250 + u32::from(count)) % 256);
         Self {
             program: program.into(),
             home: home.to_owned(),
@@ -201,22 +203,36 @@ impl Testbed {
     /// Writes a machine's configuration from these flags of `cairn server`, which must include `--peer-listen`. With a token, its node
     /// will join that cluster. Without one, it will create a cluster alone.
     pub fn configure(&mut self, machine: &str, flags: &str, token: Option<&str>) {
-        let line = self.real(machine, &format!("server {flags}"));
-        let matches = <Settings>::augment_args(clap::Command::new("server")).get_matches_from(line.split_whitespace());
-        let settings = <Settings>::from_arg_matches(&matches).expect("the flags are valid");
-        let mut config = settings.resolve().expect("the settings are valid");
-        config.state = ".".into();
+        let mut config = self.resolve(machine, flags);
         let mut peers = BTreeSet::from([config.advertised().expect("the flags have --peer-listen")]);
         peers.extend(config.peer_addresses());
         if let Some(token) = token {
             peers.extend(JoinToken::decode(token).expect("the token is valid").seeds.into_iter().map(Address::from));
         }
         config.peers = peers.into_iter().collect();
+        self.write_config(machine, &config);
+        let secret = token.map_or_else(|| format!("{machine}-{}", "5ec2e7f0".repeat(8)), str::to_owned);
+        self.first_secrets.insert(machine.to_owned(), secret);
+    }
+
+    /// Writes the configuration of a standalone server from these flags of `cairn server`.
+    pub fn configure_standalone(&self, machine: &str, flags: &str) {
+        self.write_config(machine, &self.resolve(machine, flags));
+    }
+
+    fn resolve(&self, machine: &str, flags: &str) -> NodeConfig {
+        let line = self.real(machine, &format!("server {flags}"));
+        let matches = <Settings>::augment_args(clap::Command::new("server")).get_matches_from(line.split_whitespace());
+        let settings = <Settings>::from_arg_matches(&matches).expect("the flags are valid");
+        let mut config = settings.resolve().expect("the settings are valid");
+        config.state = ".".into();
+        config
+    }
+
+    fn write_config(&self, machine: &str, config: &NodeConfig) {
         std::fs::create_dir_all(self.path(machine, "/etc/cairn")).expect("/etc is writable");
         let text = config.to_toml().expect("the configuration serializes");
         std::fs::write(self.path(machine, NODE_CONFIG), text).expect("node.toml is writable");
-        let secret = token.map_or_else(|| format!("{machine}-{}", "5ec2e7f0".repeat(8)), str::to_owned);
-        self.first_secrets.insert(machine.to_owned(), secret);
     }
 
     /// Forms and starts a cluster one node at a time, and returns its join token. The first machine must be `one`. `flags` go to

@@ -7,6 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_admin_api::api::problem::Severity;
+use cairn_admin_api::api::status::ClusterStatus;
 use cairn_harness::object_mix::MixRequest;
 use cairn_journal::FileSystem as _;
 use cairn_test_support::faulty_fs::{FaultPlan, SilentFault};
@@ -390,6 +392,77 @@ pub fn two_machine_outage() {
         }
     };
     run_on(6, (6, true), Some(bootstrapped(6)), scenario);
+}
+
+/// Two followers cannot reach each other.
+pub fn broken_link() {
+    let scenario = async |world: &World| {
+        synchronize_clocks(world);
+        world.form().await;
+        write_permanent_objects(world).await;
+        let leader = leader(world).await;
+        let [one, other] = [1, 2].map(|distance| ip((leader.number + distance) % world.machines.len()));
+        world.env.network.partition(one, other);
+        world.within(SERVE_TIMEOUT, "the link is reported", wait_for_problems(world, &leader, &["link-broken"])).await;
+        world.env.network.heal();
+        world.within(SERVE_TIMEOUT, "the problem ends", wait_for_problems(world, &leader, &[])).await;
+    };
+    run(1, 5, None, scenario);
+}
+
+fn synchronize_clocks(world: &World) {
+    let now_ms = world.machines[0].clock.without_offset_ms();
+    for machine in &world.machines {
+        machine.clock.set_offset(now_ms - machine.clock.without_offset_ms());
+    }
+}
+
+/// Each day has a few minutes in which a client replaces its objects. The rest of the day is skipped, as if the machines slept.
+pub fn healthy_month(machines: usize) {
+    const STEPS: u32 = 12;
+    const STEP: Duration = Duration::from_secs(10);
+    // Each machine has one drive.
+    let expected: &[&str] = if machines == 1 { &["no-redundancy"] } else { &[] };
+    let scenario = async |world: &World| {
+        synchronize_clocks(world);
+        world.form().await;
+        for day in 0..30 {
+            for machine in &world.machines {
+                // After the skip, every session has expired. An alert would be sent after a minute.
+                let woken = wait_for_problems(world, machine, expected);
+                world.within(Duration::from_secs(50), "the machines have woken", woken).await;
+            }
+            for (step, machine) in (0..STEPS).zip(world.machines.iter().cycle()) {
+                let (s3, path) = (machine.wait_until_running().await.s3, format!("/{BUCKET}/{step}"));
+                // One day has a burst of much larger objects.
+                let size = if day == 10 { 1_000_000 } else { 1_000 + 10_000 * step as usize };
+                assert_eq!(s3.send("PUT", &path, "", vec![day; size].into()).await.0, 200);
+                sleep(STEP).await;
+                assert_eq!(problems(world, machine).await.unwrap(), expected, "on day {day}");
+            }
+            tokio::time::advance(Duration::from_millis(DAY_MS as u64).saturating_sub(STEP * STEPS)).await;
+            synchronize_clocks(world);
+        }
+    };
+    run_on(1, (machines, true), None, scenario);
+}
+
+/// The names of the problems that a machine reports, except for the hints.
+async fn problems(world: &World, machine: &Machine) -> Option<Vec<String>> {
+    let status = world.status(&machine.wait_until_running().await).await?;
+    let problems = serde_json::from_value::<ClusterStatus>(status).unwrap().problems().into_iter();
+    Some(problems.filter(|problem| problem.severity > Severity::Hint).map(|problem| problem.name).collect())
+}
+
+async fn wait_for_problems(world: &World, machine: &Machine, expected: &[&str]) {
+    loop {
+        let found = problems(world, machine).await;
+        if found.as_ref().is_some_and(|found| found == expected) {
+            return;
+        }
+        world.note(&format!("machine {} reports {found:?}", machine.number));
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 fn run_scenario(machines: usize, scenario: impl AsyncFnOnce(&World)) {

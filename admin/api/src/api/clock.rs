@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::problem::{Problem, ProblemKind, Severity};
 use crate::format::duration::elapsed;
 
 /// How the time in the operation log differs from the nodes' clocks. Differences of up to a minute count as 0.
@@ -16,36 +17,43 @@ pub struct ClockStatus {
     pub disputed: bool,
 }
 
+/// After a reboot, a standalone server does not count its downtime, so object locks and lifecycle periods end that much later.
+/// Those are measured in days, so a shorter delay is only a hint.
+const LATE_SECONDS_MIN: u64 = 24 * 3600;
+
 impl ClockStatus {
-    /// What keeps new objects from getting the right date, and the remedy.
-    pub fn problem(&self) -> Option<String> {
-        if self.disputed {
-            let text = "no majority of the nodes' clocks agrees, so nothing that is written now expires: start all nodes, and \
-                        synchronize the clocks that `cairn doctor` names";
-            return Some(text.to_owned());
+    /// What keeps new objects from getting the right date.
+    pub fn problem(&self) -> Option<Problem> {
+        let (message, next) = if self.disputed {
+            let message = "no majority of the nodes' clocks agrees, so nothing that is written now expires".to_owned();
+            (message, "Start all nodes, and synchronize their clocks.")
+        } else if self.ahead_seconds > 0 {
+            let ahead = elapsed(self.ahead_seconds);
+            let message =
+                format!("the log's date is {ahead} ahead of the clock, so new objects get that date and do not expire");
+            (message, "Set the clock if it is wrong, and otherwise run `cairn raft confirm-clock`.")
+        } else {
+            return None;
+        };
+        Some(Problem::new(ProblemKind::ClockWrong, Severity::Warning, message, next))
+    }
+
+    /// Says that object locks, lifecycle periods and history will expire late, if they will.
+    pub fn warning(&self) -> Option<Problem> {
+        if self.late_seconds == 0 {
+            return None;
         }
-        (self.ahead_seconds > 0).then(|| {
-            format!(
-                "the log's date is {} ahead of the clock, so new objects get that date and do not expire: set the clock if it is \
-                 wrong, and otherwise run `cairn raft confirm-clock`",
-                elapsed(self.ahead_seconds)
-            )
-        })
+        let severity = if self.late_seconds < LATE_SECONDS_MIN { Severity::Hint } else { Severity::Note };
+        let message = format!(
+            "object locks, lifecycle rules and history end {} late, because the server was off or its clock jumped",
+            elapsed(self.late_seconds)
+        );
+        let next = "If the clock is right, run `cairn raft confirm-clock --was-off` if the server was off, or `cairn raft \
+                    confirm-clock --was-behind` if it was paused or the clock was wrong.";
+        Some(Problem::new(ProblemKind::ClockWrong, severity, message, next))
     }
 
-    /// The warning, with its remedy, if object locks, lifecycle periods and history will expire late.
-    pub fn warning(&self) -> Option<String> {
-        (self.late_seconds > 0).then(|| {
-            format!(
-                "object locks, lifecycle rules and history end {} late, because the server was off or its clock jumped. If the clock is right, run \
-                 `cairn raft confirm-clock --was-off` if the server was off, or `cairn raft confirm-clock --was-behind` if \
-                 it was paused or the clock was wrong",
-                elapsed(self.late_seconds)
-            )
-        })
-    }
-
-    pub fn findings(&self) -> impl Iterator<Item = String> + use<> {
+    pub fn findings(&self) -> impl Iterator<Item = Problem> + use<> {
         self.problem().into_iter().chain(self.warning())
     }
 }

@@ -80,21 +80,4 @@ impl MetadataLocation {
     pub fn problems(&self) -> impl Iterator<Item = String> {
         self.metadata_drives.iter().filter_map(MetadataDrive::warning)
     }
-
-    /// How the layout could be made faster or more available.
-    pub fn advice(&self) -> Option<String> {
-        let advice = match (self.layout, self.metadata_drives_needed) {
-            (MetadataLayout::DataDrives, _) if self.rotational && self.metadata_drives.is_empty() => {
-                "the metadata is on hard disks: put it on flash with --metadata-drives".to_owned()
-            }
-            (MetadataLayout::Cached, Some(needed)) => {
-                format!("commits wait for the data drives; with {needed} working metadata drives they would not")
-            }
-            (MetadataLayout::MetadataDrives, _) if self.log_paths.len() <= usize::from(self.copies) => {
-                "the operation log has no spare drive, so it stops if a metadata drive fails: add another".to_owned()
-            }
-            _ => return None,
-        };
-        Some(advice + " (docs/how-to/metadata-drives.md)")
-    }
 }

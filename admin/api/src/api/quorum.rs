@@ -4,7 +4,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{drive::Drive, node::Node, raft::RaftStatus};
+use super::{drive::Drive, node::Node, problem::Problem, raft::RaftStatus};
 use crate::ErrorCode;
 
 /// An error body with the code `no_quorum`, extended with what the node knows locally.
@@ -16,6 +16,9 @@ pub struct NoQuorumReport {
     pub message: String,
     /// A notice that this report may be stale. It names the reporting node and the log index of its state.
     pub stale: String,
+    /// The problem `no-quorum`, in the form that the status has.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
     /// The voter counts.
     pub quorum: Quorum,
     /// Why each voter in `quorum.down` counts as down.

@@ -4,6 +4,9 @@ pub use cairn_jobs::repair::{RepairJob, RepairJobKind, ThrottleStatus};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::problem::Problem;
+use crate::format::problem::job_paused;
+
 /// The progress of the repair daemon. Counters start at zero when the daemon starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RepairStatus {
@@ -87,17 +90,6 @@ pub struct RestartedTask {
     pub message: String,
 }
 
-impl std::fmt::Display for RestartedTask {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { node, task, panics, message } = self;
-        write!(
-            f,
-            "node {node}: the task \"{task}\" was restarted after a panic ({panics} so far; last: {message}). Report this bug \
-             with the node's log. If the count keeps growing, the task's work is not being done: restart the node"
-        )
-    }
-}
-
 /// A background job that is paused or stuck.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StalledJob {
@@ -110,19 +102,11 @@ pub struct StalledJob {
 }
 
 impl StalledJob {
-    pub fn paused(job: &str) -> Self {
-        let is_problem = cairn_jobs::catalog::find(job).is_some_and(|spec| spec.protects_data);
-        let effect = if is_problem { ", so data is less protected" } else { "" };
-        // A forced promotion of a standby pauses this job, because an intruder at the former primary may have set lifecycle rules
-        // that delete data.
-        let first = if job == "expiration" { "check that every lifecycle rule is intended, and then " } else { "" };
-        let message = format!("the background job {job} is paused{effect}; {first}run `cairn jobs resume {job}`");
-        Self { job: job.to_owned(), is_problem, message }
+    pub fn new(job: &str, problem: &Problem) -> Self {
+        Self { job: job.to_owned(), is_problem: problem.severity.needs_attention(), message: problem.to_string() }
     }
 
-    pub fn stuck(job: &str, node: &str, reason: &str) -> Self {
-        let message =
-            format!("the background job {job} is stuck on node {node} ({reason}); see `cairn jobs show {job}`");
-        Self { job: job.to_owned(), is_problem: true, message }
+    pub fn paused(job: &str) -> Self {
+        Self::new(job, &job_paused(job))
     }
 }

@@ -10,6 +10,7 @@ use super::backup::BackupStatus;
 use super::clock::ClockStatus;
 use super::consumer::Transfers;
 use super::durability::Durability;
+use super::problem::Problem;
 use super::profile::ClassUsage;
 use super::upgrade::UpgradeStatus;
 use super::verdict::Verdict;
@@ -24,6 +25,9 @@ pub struct ClusterStatus {
     pub as_of_ms: u64,
     /// The cluster id.
     pub cluster: String,
+    /// Everything that is wrong or worth knowing, worst first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<Problem>>,
     /// Whether the data is safe.
     pub verdict: Option<Verdict>,
     /// Whether the verdict's level is `safe` or `unprotected`: nothing has failed or awaits repair.
@@ -36,7 +40,7 @@ pub struct ClusterStatus {
     pub alerts: Vec<super::alert::Alert>,
     /// Why the cluster is not fully redundant; empty if it is.
     pub reasons: Vec<String>,
-    /// Matters that need attention but do not affect redundancy, such as expiring certificates.
+    /// The entries of `problems` that `reasons` does not cover, each as one line.
     pub advice: Vec<String>,
     /// The number of access keys that were encrypted with another cluster secret and are rejected.
     pub undecryptable_access_keys: u64,
@@ -334,6 +338,11 @@ pub struct ObjectCount {
 }
 
 impl ClusterStatus {
+    /// Whether this is a standalone server, and not a node of a cluster.
+    pub fn is_standalone(&self) -> bool {
+        self.nodes.len() == 1 && self.nodes[0].address.is_none()
+    }
+
     /// The recovery that an operator has yet to finish. No space is freed meanwhile.
     pub fn unfinished_recovery(&self) -> Option<&Recovery> {
         self.recovery.as_ref().filter(|recovery| recovery.finished.is_none())
@@ -364,15 +373,4 @@ impl RedundancyCounts {
     pub fn is_degraded(&self) -> bool {
         !self.by_margin.is_empty() || self.unreachable.versions + self.lost.versions > 0
     }
-}
-
-/// What to do about access keys that cannot be decrypted, if there are any.
-pub fn undecryptable_keys_advice(count: u64) -> Option<String> {
-    let keys = if count == 1 { "key" } else { "keys" };
-    (count > 0).then(|| {
-        format!(
-            "{count} access {keys} cannot be decrypted: replace or remove the {keys}, or, if the previous cluster.json \
-             was not stolen, restore it and restart (docs/how-to/keys.md)"
-        )
-    })
 }

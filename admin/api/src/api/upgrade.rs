@@ -60,12 +60,4 @@ impl UpgradeStatus {
         };
         self.nodes.iter().filter_map(blocker).collect()
     }
-
-    /// The next step of an upgrade that is in progress.
-    pub fn advice(&self) -> Option<&'static str> {
-        self.target.map(|_| match self.blockers.is_empty() {
-            true => "the upgrade is not finalized: `cairn upgrade finalize` enables its new features and rules out a rollback",
-            false => "an upgrade is in progress, and can still be rolled back: see `cairn upgrade status`",
-        })
-    }
 }

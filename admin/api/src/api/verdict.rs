@@ -10,7 +10,7 @@ use super::status::ClusterStatus;
 pub struct Verdict {
     /// The worst level of any finding.
     pub level: SafetyLevel,
-    /// Whether the level is worse than `unprotected`, a protection has lapsed, or the storage is full. `cairn status` then exits with 3.
+    /// Whether any of the `problems` is a `warning` or `critical`. `cairn status` then exits with 3.
     pub needs_attention: bool,
     /// What was found, worst first.
     pub findings: Vec<SafetyFinding>,
@@ -111,9 +111,9 @@ pub struct SafetyFinding {
     pub level: SafetyLevel,
     /// What was seen.
     pub message: String,
-    /// What to do; null if repair resolves it, or if `cairn doctor` derives the remedy from the drive or node.
+    /// What to do; null if repair resolves it, or if it depends on the state of a drive or a node. `problems` always has it.
     pub remedy: Option<String>,
-    /// The id of the down node or failed drive that the finding is about, if any.
+    /// The id of the failed node or drive that the finding is about, if any.
     pub subject: Option<String>,
     /// Whether the finding is a usual consequence of a node or drive failure, so that a summary which names that failure can omit
     /// it.

@@ -3,9 +3,6 @@
 use crate::api::consumer::{Comparison, Consumer, ConsumerKind, LAG_CHANGES_MAX, Transfers};
 use crate::format::{bytes, counted, duration};
 
-/// A target that works, but is further behind than this, gets a warning.
-const LAG_SECONDS_WARNING: u64 = 15 * 60;
-
 /// A few words, such as `up to date`.
 pub fn state(consumer: &Consumer) -> String {
     match (consumer, consumer.comparison.as_ref().filter(|it| !it.finished)) {
@@ -89,26 +86,4 @@ pub fn summary(transfers: &Transfers) -> Option<String> {
     let migrations = (transfers.migrations > 0)
         .then(|| format!("{}, {} copied", counted(transfers.migrations, "migration"), bytes(transfers.migrated_bytes)));
     targets.into_iter().chain(migrations).reduce(|targets, migrations| format!("{targets}; {migrations}"))
-}
-
-/// At most one warning for each target and one for all migrations, followed by the warnings about a takeover.
-pub fn warnings(transfers: &Transfers) -> Vec<String> {
-    let join = |parts: &[Option<String>]| parts.iter().flatten().cloned().reduce(|all, part| format!("{all}; {part}"));
-    let count = |count: u64, noun, rest| (count > 0).then(|| format!("{} {rest}", counted(count, noun)));
-    let targets = transfers.targets.iter().filter_map(|it| {
-        let problems = join(&[
-            it.last_error.as_ref().map(|error| format!("failing for {} ({error})", counted(it.failing, "bucket"))),
-            (it.lag_seconds > LAG_SECONDS_WARNING).then(|| format!("{} behind", duration::elapsed(it.lag_seconds))),
-            count(it.gaps, "bucket", "with a gap"),
-            count(it.failures, "key", "could not be sent"),
-            count(it.differences, "key", "differed in the last verification"),
-        ])?;
-        Some(format!("target {0}: {problems}. See `cairn target status {0}`", it.target))
-    });
-    let migrations = join(&[
-        count(transfers.migrations_failing, "migration", "paused or failing"),
-        count(transfers.migration_findings, "migrated key", "failed or different"),
-    ]);
-    let migrations = migrations.map(|problems| format!("{problems}. See `cairn migrate status`"));
-    targets.chain(migrations).chain(transfers.takeover_warnings.clone()).collect()
 }

@@ -27,7 +27,7 @@ pub fn healing(status: &ClusterStatus, durability: &Durability) -> String {
         }
         Healing::NeedsSpace => "not possible if one more drive fails: free some space or add a drive".to_owned(),
         Healing::Off => {
-            "off (`--auto-heal=false`): when a drive fails, `cairn doctor` prints the command that replaces it"
+            "off (`--auto-heal=false`): when a drive fails, `cairn status` prints the command that replaces it"
                 .to_owned()
         }
         Healing::Paused => "paused: run `cairn repair resume`".to_owned(),

@@ -1,21 +1,7 @@
 //! Describes a recovery and the effect of finishing it, for the command line and the console.
 
 use crate::api::recovery::{AdoptionState, ChunkCount, Recovery, UnknownData};
-use crate::api::status::ClusterStatus;
 use crate::format::{bytes, counted};
-
-pub fn warning(status: &ClusterStatus) -> Option<String> {
-    let recovery = status.unfinished_recovery()?;
-    if recovery.drill {
-        return Some(
-            "this cluster is a restore drill: it frees no space, and writes to no external backup or target".to_owned(),
-        );
-    }
-    Some(format!(
-        "the recovery to {} is unfinished, so no space is freed; see `cairn recover status`",
-        recovery.recovered_at
-    ))
-}
 
 /// The report, as labels and values. An empty label continues the previous one.
 pub fn report(recovery: &Recovery) -> Vec<(&'static str, String)> {

@@ -2,30 +2,49 @@
 
 use cairn_core::Geometry;
 
+use crate::api::problem::{Problem, ProblemKind};
 use crate::api::status::ClusterStatus;
-use crate::api::verdict::{FindingKind, Protection, SafetyLevel, Verdict};
+use crate::api::verdict::{FindingKind, SafetyLevel, Verdict};
 use crate::format::counted;
 
 /// The first line of `cairn status`.
-pub fn headline(verdict: &Verdict) -> String {
-    match lapses(verdict) {
-        Some(lapses) if verdict.level.is_healthy() => format!("NEEDS ATTENTION: {lapses}"),
-        Some(lapses) => format!("{}; {lapses}", redundancy_headline(verdict)),
-        None => redundancy_headline(verdict),
+pub fn headline(status: &ClusterStatus) -> String {
+    let verdict = status.verdict();
+    let mut problems = beyond_the_level(status);
+    let full = problems.iter().position(|it| it.is(ProblemKind::DriveFull)).map(|index| problems.remove(index));
+    let headline = if problems.is_empty() {
+        redundancy_headline(&verdict)
+    } else if verdict.level.is_healthy() {
+        format!("NEEDS ATTENTION: {}", titles(&problems))
+    } else {
+        format!("{}; {}", redundancy_headline(&verdict), titles(&problems))
+    };
+    match full {
+        Some(full) => format!("FULL: {}; {headline}", full.message),
+        None => headline,
     }
 }
 
-fn lapses(verdict: &Verdict) -> Option<String> {
-    let mut phrases = Vec::from_iter(verdict.lapses.iter().map(|lapse| match lapse.protection {
-        Protection::Backup => "a backup is behind",
-        Protection::Replication => "a replica is behind",
-        Protection::Scrub => "a scrub is overdue",
-        Protection::Standby => "the two sites are not in sync",
-        Protection::Certificate => "a certificate must be renewed",
-        Protection::Other => &lapse.message,
-    }));
-    phrases.dedup();
-    (!phrases.is_empty()).then(|| phrases.join(", "))
+/// The problems that need attention, and that the words for the level of the verdict do not cover.
+fn beyond_the_level(status: &ClusterStatus) -> Vec<Problem> {
+    let is_healthy = status.verdict().level.is_healthy();
+    let mut problems = status.problems();
+    problems.retain(|it| it.severity.needs_attention() && (is_healthy || !it.is_about_redundancy()));
+    problems
+}
+
+fn titles(problems: &[Problem]) -> String {
+    let mut titles = Vec::new();
+    for problem in problems {
+        let title = match problem.kind() {
+            Some(kind) => kind.title(),
+            None => &problem.message,
+        };
+        if !titles.contains(&title) {
+            titles.push(title);
+        }
+    }
+    titles.join(", ")
 }
 
 fn redundancy_headline(verdict: &Verdict) -> String {
@@ -88,9 +107,9 @@ pub fn sentence(status: &ClusterStatus) -> String {
         (SafetyLevel::Unprotected, _) => &format!("Healthy, but {}", limitation(&verdict)),
         (SafetyLevel::Unknown, _) => "The redundancy of your data is being checked",
         (SafetyLevel::Degraded, Some(drives)) => {
-            &format!("The cluster is not fully redundant: {} can fail without loss", counted(drives, "more drive"))
+            &format!("Your data is not fully redundant: {} can fail without loss", counted(drives, "more drive"))
         }
-        (SafetyLevel::Degraded, None) => "The cluster is not fully redundant",
+        (SafetyLevel::Degraded, None) => "Your data is not fully redundant",
         (SafetyLevel::AtRisk, _) if verdict.depends_on_backup() => {
             "Your data is at risk: some of it is only in the backup"
         }
@@ -100,14 +119,22 @@ pub fn sentence(status: &ClusterStatus) -> String {
         (SafetyLevel::Diverged, _) => "A node has diverged: its metadata differs from that of the others",
         (SafetyLevel::Lost, _) => "Some of your data is lost",
     };
-    let sentence = match lapses(&verdict) {
-        Some(lapses) if verdict.level.is_healthy() => &format!("Needs attention: {lapses}"),
-        _ => sentence,
-    };
-    match &status.capacity {
-        capacity if capacity.refuses_data() => format!("{sentence}. Storage is full, and new data is refused"),
-        capacity if capacity.is_full() => format!("{sentence}. A drive is full"),
-        _ => sentence.to_owned(),
+    let problems = beyond_the_level(status);
+    if problems.is_empty() {
+        sentence.to_owned()
+    } else if verdict.level.is_healthy() {
+        format!("Needs attention: {}", titles(&problems))
+    } else {
+        format!("{sentence}; {}", titles(&problems))
+    }
+}
+
+/// How many more drive failures something survives, as the rest of a sentence.
+pub fn margin(drives: i32) -> String {
+    if drives > 0 {
+        format!("survives the loss of {}", counted(drives, "more drive"))
+    } else {
+        "has no redundancy".to_owned()
     }
 }
 

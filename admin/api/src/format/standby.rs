@@ -1,6 +1,7 @@
 //! The state of a pair of sites in words.
 
 use super::duration::elapsed;
+use crate::api::problem::{Problem, ProblemKind, Severity};
 use crate::api::standby::{StandbyRole, StandbyStatus, UnsentSnapshot};
 
 /// The role and the lag.
@@ -37,25 +38,32 @@ pub fn remedy(role: StandbyRole) -> Option<&'static str> {
     }
 }
 
-/// What blocks the standby or a bucket, and how to read the writes that the other site never received.
-pub fn advice(status: &StandbyStatus) -> Vec<String> {
+/// What blocks the standby or a bucket.
+pub fn obstacles(status: &StandbyStatus) -> Vec<String> {
     let mut lines =
         Vec::from_iter(status.problem.iter().map(|problem| format!("the standby cannot follow: {problem}")));
-    lines.extend(
-        status
-            .read_only
-            .iter()
-            .map(|name| format!("bucket {name} is read-only until its unfinished changes are undone")),
-    );
-    for UnsentSnapshot { bucket, deleted, snapshot, alias } in &status.unsent {
-        let removal = match deleted {
-            true => format!("cairn bucket purge-history {bucket} --deleted"),
-            false => format!("cairn snapshot rm {bucket} {snapshot}"),
-        };
-        lines.push(format!(
-            "bucket {bucket} may have had writes that the other site never received. Read them at this site with \
-             `aws s3 ls s3://{alias}`, copy what you need to the primary, and then run `{removal}`"
-        ));
+    for name in &status.read_only {
+        lines.push(format!("bucket {name} is read-only until its unfinished changes are undone"));
     }
+    lines
+}
+
+/// How to read the writes that the other site never received.
+pub fn unsent_writes(UnsentSnapshot { bucket, deleted, snapshot, alias }: &UnsentSnapshot) -> Problem {
+    let removal = match deleted {
+        true => format!("cairn bucket purge-history {bucket} --deleted"),
+        false => format!("cairn snapshot rm {bucket} {snapshot}"),
+    };
+    let message = format!("bucket {bucket} may have had writes that the other site never received");
+    let next = format!(
+        "Read them at this site with `aws s3 ls s3://{alias}`, copy what you need to the primary, and then run `{removal}`."
+    );
+    Problem::new(ProblemKind::StandbyUnsentWrites, Severity::Note, message, next).about(bucket.as_str())
+}
+
+/// The obstacles and the unsent writes, one on each line.
+pub fn advice(status: &StandbyStatus) -> Vec<String> {
+    let mut lines = obstacles(status);
+    lines.extend(status.unsent.iter().map(|unsent| unsent_writes(unsent).to_string()));
     lines
 }

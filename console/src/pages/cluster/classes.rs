@@ -31,7 +31,7 @@ pub fn card(status: &ClusterStatus) -> Markup {
         }
     };
     let body = html! {
-        @for advice in tiers::advice(status) { (ui::notice(Tone::Warning, ui::message(&advice))) }
+        @for problem in tiers::problems(status) { (ui::notice(Tone::Warning, ui::message(&problem.to_string()))) }
         (ui::table("Storage classes", &["Class", "Drives", "Stored, with parity|number", "Usable|number", "Stranded|number"], rows))
     };
     ui::card("Storage classes", html! {}, body)

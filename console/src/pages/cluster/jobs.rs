@@ -28,7 +28,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         }
     };
     let body = html! {
-        (ui::header(TITLE, "The work that the cluster does besides serving requests.", html! {}))
+        (ui::header(TITLE, "The work that Cairn does besides serving requests.", html! {}))
         @if !missing.is_empty() { (ui::notice(Tone::Warning, super::list(&missing))) }
         (ui::table(TITLE, &["Job", "State", "Node|wide", "Failures|number wide", "Detail"], rows))
         (Command::new("cairn jobs"))

@@ -5,6 +5,7 @@ use cairn_admin_api::api::drive::{AddDriveRequest, Drive, DriveState};
 use cairn_admin_api::api::node::{Node, RemoveNodeRequest};
 use cairn_admin_api::api::profile::{GeometryChange, PutProfileRequest, StandardPlanRequest};
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::advice::drive_argument;
 use cairn_admin_api::format::{bytes, counted, duration};
 use cairn_admin_api::{Empty, endpoints};
 use http::StatusCode;
@@ -91,17 +92,17 @@ pub async fn plan_addition(cx: &Context<'_>) -> Result<Reply> {
     let status = cx.admin(endpoints::GET_STATUS, &Empty {}).await?;
     let old = cx.optional("replaces").map(|id| find_drive(&status, id)).transpose()?;
     let body = match old {
-        Some((old, owner)) => Ok(addition_form(owner, Some(old))),
-        None => local_node(cx, &status).await.map(|local| addition_form(local, None)),
+        Some((old, owner)) => Ok(addition_form(&status, owner, Some(old))),
+        None => local_node(cx, &status).await.map(|local| addition_form(&status, local, None)),
     };
     plan_dialog(if old.is_some() { "Replace the drive" } else { "Add a drive" }, body)
 }
 
-fn addition_form(node: &Node, old: Option<&Drive>) -> Markup {
+fn addition_form(status: &ClusterStatus, node: &Node, old: Option<&Drive>) -> Markup {
     let action = url!("drive-add", node = node.id, replaces = old.map_or("", |old| &old.id));
     let form = match old {
         Some(old) => {
-            let command = Command::new("cairn drive replace").arg(&old.id).field("", "path");
+            let command = Command::new("cairn drive replace").arg(drive_argument(status, old)).field("", "path");
             let command = node.address.iter().fold(command, |command, _| command.words("--node").arg(node.name()));
             Form::new(action, "Replace the drive", command).dangerous()
         }
@@ -117,8 +118,9 @@ fn addition_form(node: &Node, old: Option<&Drive>) -> Markup {
         ol.plan {
             li { "The directory is formatted as a drive, and receives new data." }
             @if let Some(old) = old {
-                li { (text(&old.label)) " is declared lost, and cannot be used again." }
-                li { (bytes(old.bytes)) " in " (counted(old.chunks, "chunk")) " will be rebuilt from other drives." }
+                li { (text(&old.label)) " is taken out of service, and cannot be used again." }
+                li { (bytes(old.bytes)) " in " (counted(old.chunks, "chunk")) " will be copied from it, or rebuilt from other drives." }
+                li { "If the old disk can still be read, keep it attached until it is no longer listed." }
             } @else {
                 li { "If the drives then allow a better profile, the next step offers it." }
                 li { "Otherwise existing data stays in place until you start a rebalance." }

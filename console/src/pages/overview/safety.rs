@@ -1,79 +1,40 @@
 //! Whether the data is safe, what to do if it is not, and how many failures it survives.
 
+use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::{SafetyLevel, Verdict};
-use cairn_admin_api::format::causes::causes;
+use cairn_admin_api::format::durability;
 use cairn_admin_api::format::safety::{sentence, standard_tolerance};
-use cairn_admin_api::format::{advice, capacity, consumer, durability};
 use maud::{Markup, html};
 
+use super::problems;
+use crate::context::Context;
+use crate::layout;
 use crate::ui::{self, Tone, icon};
 use crate::url::url;
 
-/// The most problems or remedies that are shown. A large failure would list one of each for every drive.
-const ITEMS_MAX: usize = 8;
-
 const MARKS_MAX: u8 = 8;
 
-pub fn banner(status: &ClusterStatus) -> Markup {
-    let verdict = status.verdict();
-    let (problems, remedies) = problems_and_remedies(status, &verdict);
-    let (tone, symbol) = match verdict.level {
-        level if level >= SafetyLevel::AtRisk || status.capacity.refuses_data() => (Tone::Danger, icon("shield-x")),
-        _ if !verdict.lapses.is_empty() => (Tone::Danger, icon("shield-alert")),
-        SafetyLevel::Safe if !verdict.needs_attention && verdict.findings.is_empty() && problems.is_empty() => {
-            (Tone::Good, icon("shield-check"))
-        }
-        SafetyLevel::Unknown => (Tone::Info, icon("hourglass")),
-        _ => (Tone::Warning, icon("shield-alert")),
+pub fn banner(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
+    let (shown, hints): (Vec<Problem>, Vec<Problem>) =
+        status.problems().into_iter().partition(|it| it.severity > Severity::Hint);
+    let (tone, symbol) = match shown.first() {
+        Some(worst) if worst.severity == Severity::Critical => (Tone::Danger, "shield-x"),
+        Some(worst) if worst.is(ProblemKind::RedundancyUnknown) => (Tone::Info, "hourglass"),
+        Some(worst) if worst.severity == Severity::Warning => (Tone::Warning, "shield-alert"),
+        _ if status.verdict().level != SafetyLevel::Safe => (Tone::Warning, "shield-alert"),
+        _ => (Tone::Good, "shield-check"),
     };
-    let improvements =
-        verdict.caveats().filter(|_| verdict.level.is_healthy()).filter_map(|caveat| caveat.remedy.clone());
-    let recommendations: Vec<String> = improvements.chain(status.advice.iter().cloned()).collect();
     html! {
         section.card.safety.(tone.class()) {
             div.safety-summary {
-                (symbol)
-                div {
-                    h2 aria-live="polite" { (sentence(status)) }
-                    @for caveat in verdict.caveats().take(ITEMS_MAX) {
-                        p.warning { (Tone::Warning.icon()) " Note: " (caveat.message) "." }
-                    }
-                }
-                a.button href=(url!("cluster")) { "Cluster map" (icon("chevron-right")) }
+                (icon(symbol))
+                div { h2 aria-live="polite" { (ui::text(&sentence(status))) } }
+                a.button href=(url!("cluster")) { (layout::cluster_label(cx)) (icon("chevron-right")) }
             }
-            @if !problems.is_empty() || !remedies.is_empty() {
-                div.columns {
-                    @for (title, items) in [("What is wrong", &problems), ("What to do", &remedies)] {
-                        @if !items.is_empty() { div { h3 { (title) } (list(items)) } }
-                    }
-                }
-            }
-            @if !recommendations.is_empty() {
-                details { summary { "Advice (" (recommendations.len()) ")" } (list(&recommendations)) }
-            }
-        }
-    }
-}
-
-fn problems_and_remedies(status: &ClusterStatus, verdict: &Verdict) -> (Vec<String>, Vec<String>) {
-    let (mut problems, mut remedies) = match verdict.level {
-        SafetyLevel::Unknown => (Vec::new(), Vec::new()),
-        _ => (causes(status).iter().map(|cause| cause.describe(status.as_of_ms)).collect(), advice::remedies(status)),
-    };
-    problems.extend(capacity::findings(&status.capacity));
-    problems.extend(advice::damage_warnings(status).chain(advice::quarantine_warning(status)));
-    problems.extend(consumer::warnings(&status.transfers));
-    remedies.extend(capacity::remedy(&status.capacity));
-    (problems, remedies)
-}
-
-fn list(messages: &[String]) -> Markup {
-    html! {
-        ul {
-            @for message in messages.iter().take(ITEMS_MAX) { li { (ui::message(message)) } }
-            @if messages.len() > ITEMS_MAX {
-                li { (messages.len() - ITEMS_MAX) " more: " code { "cairn doctor" } " lists all." }
+            (problems::list(cx, status, &shown))
+            @if !hints.is_empty() {
+                details { summary { "Hints (" (hints.len()) ")" } (problems::list(cx, status, &hints)) }
             }
         }
     }

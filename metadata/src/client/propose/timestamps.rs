@@ -44,7 +44,7 @@ impl Timestamper {
         if let Some(change) = change {
             if change.provisional.is_some() {
                 tracing::warn!(
-                    "the clocks disagree with each other or with the log, so new dates are provisional; run `cairn doctor`"
+                    "the clocks disagree with each other or with the log, so new dates are provisional; run `cairn status`"
                 );
             } else if !change.shifts.is_empty() {
                 tracing::info!(previous = ?applied.date, date = ?times.date, "correcting the dates that were assigned by a wrong clock");

@@ -43,7 +43,7 @@ pub enum ClockError {
     NotLeader,
     #[error(
         "no majority of the clocks agrees, and a wrong time could end object locks early: start all nodes, and synchronize the \
-         clocks that `cairn doctor` names"
+         clocks that `cairn status` names"
     )]
     Disputed,
     #[error(transparent)]

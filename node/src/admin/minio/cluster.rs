@@ -15,7 +15,7 @@ use crate::status::for_operator;
 
 pub(super) async fn info(call: Call) -> Result<Value> {
     let status = for_operator(&call.status).await?;
-    let verdict = status.verdict();
+    let (verdict, headline) = (status.verdict(), safety::headline(&status));
     let ClusterStatus { version, cluster, standard, stored, nodes, drives, .. } = status;
     let is_online = |drive: &Drive| !verdict.failed_drives.contains(&drive.id);
     let describe = |drive: &Drive| {
@@ -36,7 +36,7 @@ pub(super) async fn info(call: Call) -> Result<Value> {
             "endpoint": node.name(),
             "state": if node.is_alive() { "online" } else { "offline" },
             // The version is the only free text that mc prints, so it carries the verdict too.
-            "version": format!("Cairn {version} ({})", safety::headline(&verdict)),
+            "version": format!("Cairn {version} ({headline})"),
             "is_leader": node.is_leader,
             "drives": drives.iter().filter(|drive| drive.node == node.id).map(describe).collect::<Value>(),
         })

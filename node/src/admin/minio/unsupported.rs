@@ -21,7 +21,7 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
     (&["pools"], "`cairn node drain`"),
     (&["rebalance"], "`cairn rebalance`"),
     (&["speedtest"], "`cairn bench`"),
-    (&["healthinfo", "inspect-data"], "`cairn doctor`"),
+    (&["healthinfo", "inspect-data"], "`cairn status`"),
     (&["export-"], "`cairn export`"),
     (&["import-"], "`cairn apply`"),
     (&["accountinfo", "datausageinfo"], "`cairn bucket ls`"),

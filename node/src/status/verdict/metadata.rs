@@ -67,8 +67,11 @@ pub(super) fn margin(seen: &Observations<'_>) -> SafetyMargin {
 }
 
 pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
-    check_logs(seen, findings);
-    check_margin(seen, findings);
+    let mut of_logs = Findings::default();
+    check_logs(seen, &mut of_logs);
+    let has_log_failure = !of_logs.0.is_empty();
+    findings.0.append(&mut of_logs.0);
+    check_margin(seen, has_log_failure, findings);
 }
 
 /// Reports each log that is read-only, has lost a drive or lacks copies.
@@ -121,12 +124,12 @@ fn check_logs(seen: &Observations<'_>, findings: &mut Findings) {
     problems.into_iter().for_each(|problem| findings.add_effect(FindingKind::MetadataDegraded, Degraded, problem));
 }
 
-/// Reports metadata that survives fewer failures than the data. Call [`check_logs`] first: its findings are used here.
-fn check_margin(seen: &Observations<'_>, findings: &mut Findings) {
+/// Reports metadata that survives fewer failures than the data.
+fn check_margin(seen: &Observations<'_>, has_log_failure: bool, findings: &mut Findings) {
     let nodes = &seen.status.nodes;
     let voters = || nodes.iter().filter(|node| node.is_voter);
-    let has_failure = seen.read_only.is_some()
-        || findings.0.iter().any(|finding| finding.kind == FindingKind::MetadataDegraded)
+    let has_failure = has_log_failure
+        || nodes.iter().any(|node| node.halted_at.is_some() || node.metadata_error.is_some())
         || voters().any(|node| copies_left(seen, node, &BTreeSet::new()) == 0);
 
     let survived = drives_survived(seen, &BTreeSet::new());
@@ -139,10 +142,13 @@ fn check_margin(seen: &Observations<'_>, findings: &mut Findings) {
             "the metadata may not survive another failure".to_owned(),
         );
     } else if !has_failure && is_exact && survived < wanted && seen.plain_copies.is_none() {
-        let message = format!(
-            "the metadata survives the loss of {}, but the profiles provide for {wanted}",
-            counted(survived, "drive")
-        );
+        let message = match survived {
+            0 => "the metadata has no redundancy, although the data has parity".to_owned(),
+            _ => format!(
+                "the metadata survives the loss of {}, but the profiles provide for {wanted}",
+                counted(survived, "drive")
+            ),
+        };
         let working = seen.status.drives.iter().filter(|drive| !super::is_unavailable(drive)).count();
         if nodes.len() == 1 && working as i32 > wanted {
             let remedy = "Wait for the metadata to be copied to more drives, which starts within seconds.";

@@ -1,13 +1,14 @@
 //! The verdict for each kind of observation.
 
 use cairn_admin_api::api::node::{Liveness, Node};
-use cairn_admin_api::api::status::Fullness;
-use cairn_admin_api::format::causes::causes;
+use cairn_admin_api::api::problem::Problem;
+use cairn_admin_api::api::status::{ExcludedDrive, Fullness};
 use cairn_admin_api::format::safety::banner_lines;
 use cairn_core::NodeId;
 
 use super::*;
 use crate::drives::report::LogReport;
+use crate::status::problems::{self, Facts};
 
 /// The verdict for a cluster of three voters with two drives each and the geometry 4+2. The closures first edit its healthy
 /// status and observations.
@@ -72,33 +73,43 @@ fn data_is_not_called_lost_while_a_lost_drive_is_returning() {
     assert_eq!(found.level, MayBeUnreadable);
 }
 
-/// The causes that the status reports when the repair leader does not respond and stripes are degraded.
-fn causes_of(
+fn problems_of(
     change_status: impl FnOnce(&mut ClusterStatus),
     change: impl FnOnce(&mut Observations<'_>),
-) -> Vec<String> {
+) -> Vec<Problem> {
     let mut status = ClusterStatus::default();
     let found = verdict(change_status, |seen| {
-        seen.margins = stripes("4+2", 0, 0);
-        seen.leader_problem = Some("no leader".to_owned());
         change(seen);
         status = seen.status.clone();
     });
     status.set_verdict(found);
-    causes(&status).iter().map(|cause| cause.describe(90_000)).collect()
+    status.set_problems(problems::collect(&status, &Facts::default()));
+    status.problems()
+}
+
+/// The names of the problems while the repair leader does not respond and stripes are degraded.
+fn causes_of(
+    change_status: impl FnOnce(&mut ClusterStatus),
+    change: impl FnOnce(&mut Observations<'_>),
+) -> Vec<String> {
+    let problems = problems_of(change_status, |seen| {
+        seen.margins = stripes("4+2", 0, 0);
+        seen.leader_problem = Some("no leader".to_owned());
+        change(seen);
+    });
+    problems.into_iter().map(|problem| problem.name).collect()
 }
 
 #[test]
 fn node_with_lost_drives_is_one_cause() {
     let kill = |status: &mut ClusterStatus| {
         status.nodes[0].liveness = Liveness::Dead;
-        status.nodes[0].down_since_ms = Some(60_000);
         for drive in &mut status.drives[..2] {
             drive.state = DriveState::Lost;
             drive.chunks = 1;
         }
     };
-    assert_eq!(causes_of(kill, |_| {}), ["node 0 is down, since 00:01 UTC (30 s ago)"]);
+    assert_eq!(causes_of(kill, |_| {}), ["node-down"]);
 }
 
 #[test]
@@ -111,30 +122,71 @@ fn failed_drive_hides_neither_another_failure_nor_lost_data() {
         log(seen, "0").failed.insert(DriveId(0));
         log(seen, "1").failed.insert(DriveId(2));
     });
-    let count = |words: &str| found.iter().filter(|cause| cause.contains(words)).count();
-    assert_eq!(["too few chunks", "I/O error", "log of node 0", "log of node 1"].map(count), [1, 1, 0, 1], "{found:?}");
+    assert_eq!(found, ["data-lost", "drive-failed", "drive-failed"]);
 }
 
 #[test]
-fn plain_copies_add_one_cause_to_the_lost_drive() {
+fn plain_copies_are_a_detail_of_the_lost_drive() {
     let lose = |status: &mut ClusterStatus| {
         status.drives.truncate(2);
         status.drives[0].state = DriveState::Lost;
         status.drives[0].chunks = 1;
     };
-    let found = causes_of(lose, |seen| {
+    let found = problems_of(lose, |seen| {
         seen.margins = stripes("1+0", 0, 0);
         seen.plain_copies = Some(("STANDARD".to_owned(), "1+0".parse().unwrap()));
     });
     assert!(
-        matches!(&found[..], [new, drive] if new.starts_with("NEW DATA") && drive.contains("is lost")),
+        matches!(&found[..], [drive] if drive.name == "drive-failed" && drive.details[0].starts_with("NEW DATA")),
         "{found:?}"
     );
 }
 
 #[test]
 fn effects_are_shown_if_no_failure_explains_them() {
-    assert_eq!(causes_of(|_| {}, |_| {}).len(), 2);
+    assert_eq!(causes_of(|_| {}, |_| {}), ["data-degraded", "redundancy-unknown"]);
+}
+
+#[test]
+fn drive_that_only_the_log_has_dropped_gets_one_step() {
+    let fail = |status: &mut ClusterStatus| {
+        let excluded = ExcludedDrive { reason: "I/O error".to_owned(), out_of_space: false };
+        status.metadata.excluded_drives.insert(DriveId(0).to_string(), excluded);
+        (status.drives[0].write_errors, status.drives[0].available_bytes) = (1, Some(1));
+    };
+    let found = problems_of(fail, |seen| {
+        log(seen, "0").failed.insert(DriveId(0));
+        log(seen, "0").excluded.insert(DriveId(0), "I/O error".to_owned());
+    });
+    assert!(
+        matches!(&found[..], [only] if only.name == "drive-failed" && only.next.contains("drive replace")),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn full_drive_is_not_recommended_for_replacement() {
+    let fill = |status: &mut ClusterStatus| {
+        (status.drives[1].problem, status.drives[1].out_of_space) = (Some("disk full".to_owned()), true);
+    };
+    let found = problems_of(fill, |_| {});
+    assert!(matches!(&found[..], [only] if only.name == "drive-full" && !only.next.contains("replace")), "{found:?}");
+}
+
+#[test]
+fn drive_that_may_be_needed_is_neither_closed_nor_removed() {
+    for (fault, warning) in [(FaultKind::Detached, "do not restart"), (FaultKind::Failed, "keep it attached")] {
+        for margin in [-1, 0] {
+            let fail = |status: &mut ClusterStatus| {
+                let drive = &mut status.drives[0];
+                (drive.problem, drive.fault) = (Some("it fails".to_owned()), Some(fault));
+                (drive.chunks, drive.available_bytes) = (1, Some(1));
+            };
+            let found = problems_of(fail, |seen| seen.margins = stripes("4+2", margin, 0));
+            let drive = found.iter().find(|problem| problem.name == "drive-failed").unwrap();
+            assert_eq!(drive.next.contains(warning), margin < 0, "{drive:?}");
+        }
+    }
 }
 
 #[test]
@@ -155,8 +207,9 @@ fn bucket_that_moves_to_a_stronger_profile_is_not_safe_yet() {
 
 #[test]
 fn full_storage_needs_attention_although_the_data_is_safe() {
-    let full = verdict(|status| status.capacity.state = Fullness::Full, |_| {});
-    assert_eq!((full.level, full.needs_attention), (Safe, true));
+    let fill = |status: &mut ClusterStatus| status.capacity.state = Fullness::Full;
+    assert_eq!(verdict(fill, |_| {}).level, Safe);
+    assert!(problems_of(fill, |_| {})[0].severity.needs_attention());
 }
 
 #[test]
@@ -237,18 +290,20 @@ fn broken_link_uses_up_the_margin_of_the_quorum_and_blames_no_disk() {
         });
         assert_eq!((found.level, found.metadata.nodes, found.metadata.zones), (Degraded, Some(0), Some(0)));
         status.set_verdict(found);
-        let remedies = advice::remedies(&status);
-        assert!(matches!(&remedies[..], [only] if only.contains("network")), "{remedies:?}");
+        let problems = problems::collect(&status, &Facts::default());
+        assert!(matches!(&problems[..], [only] if only.name == "link-broken"), "{problems:?}");
     }
 }
 
 #[test]
 fn no_drive_is_requested_for_one_that_has_been_replaced() {
     for replaced in [false, true] {
-        let mut status = ClusterStatus::default();
-        status.drives.push(Drive { state: DriveState::Lost, chunks: 1, replaced, ..Drive::default() });
-        status.data.stripes_to_reencode = 1;
-        assert_eq!(advice::remedies(&status).iter().any(|it| it.contains("Too few drives")), !replaced);
+        let lose = |status: &mut ClusterStatus| {
+            let drive = &mut status.drives[0];
+            (drive.state, drive.chunks, drive.replaced) = (DriveState::Lost, 1, replaced);
+            status.data.stripes_to_reencode = 1;
+        };
+        assert_eq!(problems_of(lose, |_| {})[0].next.contains("Too few drives"), !replaced);
     }
 }
 

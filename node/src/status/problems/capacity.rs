@@ -1,0 +1,149 @@
+//! Drives that are full, nearly full or filling up. They usually fill together, so there is one problem for all of them.
+
+use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity, Subject};
+use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness, HolderKind, SpaceHolder};
+use cairn_admin_api::format::advice::ADD_DRIVE;
+use cairn_admin_api::format::{bytes, counted};
+
+/// A drive is filling up if it will be nearly full within this many days.
+pub const FORECAST_DAYS: u64 = 14;
+
+#[derive(Debug, Clone)]
+pub struct Filling {
+    pub drive: DriveCapacity,
+    /// Greater than zero.
+    pub bytes_per_day: u64,
+}
+
+pub(super) fn problems(status: &ClusterStatus, filling: &[Filling]) -> Option<Problem> {
+    let capacity = &status.capacity;
+    let (kind, severity, effect) = match capacity.state {
+        Fullness::Normal => return forecast(filling),
+        Fullness::NearlyFull => (ProblemKind::DriveNearlyFull, Severity::Warning, "so uploads may soon be refused"),
+        Fullness::Full if !capacity.full_nodes.is_empty() => {
+            (ProblemKind::DriveFull, Severity::Critical, "so all writes except deletes are refused")
+        }
+        Fullness::Full if capacity.data_refused => {
+            (ProblemKind::DriveFull, Severity::Critical, "so new data is refused")
+        }
+        Fullness::Full => (ProblemKind::DriveFull, Severity::Warning, "so new data goes to the other drives"),
+    };
+    // Name the same drive from one check to the next, even if another is slightly fuller, so that the alert is not repeated.
+    let first = capacity.drives.iter().filter(|drive| drive.state == capacity.state).min_by_key(|drive| &drive.name);
+    let state = match first {
+        Some(drive) => describe(drive),
+        None if status.is_standalone() => "the metadata drives are full".to_owned(),
+        None => format!("the metadata drives of node {} are full", capacity.full_nodes.join(", ")),
+    };
+    let others = capacity.drives.iter().filter(|drive| drive.state != Fullness::Normal && Some(*drive) != first);
+    let problem = Problem::new(kind, severity, format!("{state}, {effect}"), step(capacity));
+    Some(
+        Problem { subject: first.map(subject), ..problem }
+            .with_details(refusal(status))
+            .with_details(others.map(describe)),
+    )
+}
+
+fn subject(drive: &DriveCapacity) -> Subject {
+    Subject { name: drive.name.clone(), id: drive.id.clone() }
+}
+
+fn describe(drive: &DriveCapacity) -> String {
+    let state = if drive.state == Fullness::Full { "full" } else { "nearly full" };
+    format!("{} is {state} ({}% used, {} free)", drive.name, drive.used_percent, bytes(drive.free_bytes))
+}
+
+/// What clients see.
+fn refusal(status: &ClusterStatus) -> Option<String> {
+    let Capacity { full_nodes, data_refused, .. } = &status.capacity;
+    if !full_nodes.is_empty() {
+        let owner = if status.is_standalone() { String::new() } else { format!(" of node {}", full_nodes.join(", ")) };
+        Some(format!(
+            "all writes are refused with 507 because the metadata drives{owner} are full; reads and deletes work"
+        ))
+    } else if *data_refused {
+        Some("new data is refused with 507 because too few drives have free space; reads and deletes work".to_owned())
+    } else {
+        None
+    }
+}
+
+fn forecast(filling: &[Filling]) -> Option<Problem> {
+    let describe = |Filling { drive, bytes_per_day }: &Filling| {
+        let days = counted(drive.free_bytes.div_ceil(*bytes_per_day), "day");
+        format!("{} is filling up by {} a day, and will be full in about {days}", drive.name, bytes(*bytes_per_day))
+    };
+    let first = filling.iter().min_by_key(|it| &it.drive.name)?;
+    let others = filling.iter().filter(|it| it.drive.id != first.drive.id).map(describe);
+    let next =
+        format!("Release what you no longer need: `cairn du` shows what uses the space. You can also {}", other_ways());
+    let problem = Problem::new(ProblemKind::DriveFillingUp, Severity::Warning, describe(first), next);
+    Some(problem.about(subject(&first.drive)).with_details(others))
+}
+
+fn other_ways() -> String {
+    format!(
+        "remove other programs' files, enlarge the filesystem, or run {ADD_DRIVE} and `cairn rebalance apply`. Never delete files in a \
+         drive's directory."
+    )
+}
+
+fn step(capacity: &Capacity) -> String {
+    match &capacity.largest {
+        Some(holder) => format!("{} You can also {}", release(holder), other_ways()),
+        None => format!("To free space, {}", other_ways()),
+    }
+}
+
+/// Says what holds the space, how to release it, and what is lost by that.
+fn release(SpaceHolder { kind, bucket, bytes: size }: &SpaceHolder) -> String {
+    let size = bytes(*size);
+    match kind {
+        HolderKind::Objects => {
+            format!(
+                "Bucket {bucket} holds {size}: delete objects that you no longer need. `cairn du {bucket}` lists the largest."
+            )
+        }
+        HolderKind::ObjectsWithHistory => format!(
+            "Bucket {bucket} holds {size}, but deleting objects frees nothing while its history keeps them. First run `cairn bucket \
+             history {bucket} --guaranteed 0s`, and delete the snapshots that `cairn snapshot ls {bucket}` lists. Full drives then \
+             discard the oldest history."
+        ),
+        HolderKind::Versions => format!(
+            "Bucket {bucket} holds {size} in current and old versions, which `cairn du {bucket}` shows. To free space, delete objects \
+             by version id, which cannot be undone. A delete marker frees nothing."
+        ),
+        HolderKind::Uploads => format!(
+            "Unfinished uploads to bucket {bucket} hold {size}. List them with `aws s3api list-multipart-uploads --bucket {bucket}`, and \
+             abort those that will not be completed."
+        ),
+        HolderKind::GuaranteedHistory => format!(
+            "The history of bucket {bucket} holds {size}, and deleting objects only adds to it. Run `cairn bucket history {bucket} \
+             --guaranteed 0s`. Full drives then discard the oldest history, after which those moments cannot be read or restored."
+        ),
+        HolderKind::Snapshots => format!(
+            "The snapshots and the history of bucket {bucket} hold {size}. List the snapshots with `cairn snapshot ls {bucket}`, and \
+             delete the oldest with `cairn snapshot rm {bucket} NAME` (NAME is its name). Those moments can then no longer be restored."
+        ),
+        HolderKind::History => format!(
+            "The history of bucket {bucket} holds {size}, and is discarded when writes need the space. To discard all of it now, run \
+             `cairn bucket history {bucket} --window 0s`."
+        ),
+        HolderKind::DeletedBucket => format!(
+            "The deleted bucket {bucket} holds {size}. Run `cairn bucket purge-history {bucket} --deleted`, after which it cannot be \
+             brought back."
+        ),
+        HolderKind::PairedHistory => format!(
+            "Bucket {bucket} keeps {size} of deleted and overwritten data for the pairing with another site. If `cairn standby status` \
+             shows no delay, shorten that time, for example with `cairn standby set --keep 1d`."
+        ),
+        HolderKind::BackupWindow => format!(
+            "{size} of deleted data is kept so that the external backup can be restored to earlier times. If it stays, enable the \
+             backup again with a shorter --window (see `cairn backup enable --help`). Older times can then no longer be restored."
+        ),
+        HolderKind::Recovery => format!(
+            "{size} of deleted data is kept until the recovery is finished. Follow the advice of `cairn recover status`."
+        ),
+        HolderKind::Other => format!("`cairn du` shows what holds {size}."),
+    }
+}
