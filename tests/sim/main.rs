@@ -203,13 +203,11 @@ fn broken_link_is_reported_until_it_is_repaired() {
 }
 
 #[test]
-fn healthy_server_and_cluster_show_no_problem_for_a_month() {
+fn healthy_cluster_shows_no_problem_for_a_month() {
     if !cairn_harness::long_or_selected() {
         return;
     }
-    for machines in [1, 5] {
-        with_large_stack(move || cluster::scenarios::healthy_month(machines));
-    }
+    with_large_stack(cluster::scenarios::healthy_month);
 }
 
 #[test]

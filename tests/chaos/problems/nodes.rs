@@ -45,9 +45,13 @@ pub fn node_diverged(site: &mut Site) {
     site.put("later");
     site.testbed.start_without_waiting("three");
     site.see();
-    rejoin(site, "three");
+    site.testbed.stop("three");
+    let command = format!("{} {SETTINGS} --yes", site.command("cairn recover rejoin"));
+    site.testbed.run_ok("three", &command);
+    site.start("three");
 }
 
+/// One node runs a release with a bug.
 pub fn node_halted(site: &mut Site) {
     site.cluster(3);
     site.testbed.stop("three");
@@ -55,14 +59,9 @@ pub fn node_halted(site: &mut Site) {
     site.testbed.env.push(("CAIRN_TEST_PANIC_ON_KEY", "poison"));
     site.start("three");
     site.see();
-    rejoin(site, "three");
-}
-
-fn rejoin(site: &mut Site, machine: &str) {
-    site.testbed.stop(machine);
-    let command = format!("{} {SETTINGS} --yes", site.command("cairn recover rejoin"));
-    site.testbed.run_ok(machine, &command);
-    site.start(machine);
+    site.is_told("start the halted node with their release");
+    site.testbed.env.clear();
+    site.restart_with("three", &[]);
 }
 
 /// Reading the key file hangs, as it does on a network filesystem whose server is down.
@@ -177,8 +176,6 @@ pub fn access_keys_undecryptable(site: &mut Site) {
 }
 
 pub fn key_file_exposed(site: &mut Site) {
-    // Keys on the same disk as a drive would cause a hint with the same name.
-    site.mount("/etc/cairn", 16);
     site.server(THREE_DISKS);
     site.run("chmod o+x .. . etc etc/cairn && chmod o+r /etc/cairn/cluster.json");
     site.see();

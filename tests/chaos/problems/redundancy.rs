@@ -51,7 +51,9 @@ pub fn writes_stopped(site: &mut Site) {
     site.see();
     let command = site.command_with_dir("cairn drive add", "/srv/new");
     site.run(&command);
-    site.until_status("the data is copied", |status| status["drives"][0]["chunks"] == 0);
+    let drain = "cairn drive drain /srv/disk-1 --wait";
+    site.until_status("the old disk may be removed", |status| status["problems"].to_string().contains(drain));
+    site.run(&format!("{drain} --yes"));
 }
 
 pub fn drive_failed(site: &mut Site) {

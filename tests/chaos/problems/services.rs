@@ -36,8 +36,9 @@ pub fn backup_behind(site: &mut Site) {
 pub fn restore_from_backup(site: &mut Site) {
     server_with_backup(site);
     site.testbed.stop("one");
-    site.run(&format!("rm -r {THREE_DISKS} && mkdir {THREE_DISKS}"));
-    site.run(&format!("cairn restore --from /srv/backup --key-file /etc/cairn/backup.key {SETTINGS} --yes"));
+    site.run(&format!("mv /etc/cairn /etc/old && rm -r {THREE_DISKS} && mkdir {THREE_DISKS}"));
+    site.configure("one", THREE_DISKS);
+    site.run(&format!("cairn restore --from /srv/backup --key-file /etc/old/backup.key {SETTINGS} --yes"));
     site.start("one");
 }
 
@@ -136,7 +137,7 @@ pub fn chunks_quarantined(site: &mut Site) {
 
 pub fn job_paused(site: &mut Site) {
     site.server(THREE_DISKS);
-    site.run("cairn jobs pause scrub");
+    site.run("cairn jobs pause expiration");
     site.see();
     site.follow("cairn jobs resume");
 }

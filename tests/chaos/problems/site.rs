@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_admin_api::api::problem::{Problem, ProblemKind};
+use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity};
 use cairn_core::lock::Mutex;
 use cairn_core::units::MIB;
 use cairn_harness::s3::{Response, unsigned};
@@ -295,12 +295,14 @@ impl Site {
     /// Waits until no display shows the problem, and reads all objects.
     pub fn see_it_end(&mut self) {
         let (seen, _) = self.seen.take().expect("the problem has been seen");
-        let has_ended =
-            |status: &Value| !needs_attention(status) && problems(status).iter().all(|it| it.name != seen.name);
+        // A hint may have the same name, and is another problem.
+        let is_same = |problem: &Problem| problem.name == seen.name && problem.severity > Severity::Hint;
+        let has_ended = |status: &Value| !needs_attention(status) && !problems(status).iter().any(is_same);
         self.until_status("the problem ends", has_ended);
         self.until("the metrics agree", |site| {
             let metrics = site.metrics();
-            let is_listed = metrics.contains(&format!("cairn_problems{{name=\"{}\"", seen.name));
+            let start = format!("cairn_problems{{name=\"{}\"", seen.name);
+            let is_listed = metrics.lines().any(|line| line.starts_with(&start) && !line.contains("hint"));
             (!is_listed && metrics.contains("cairn_needs_attention 0")).then_some(())
         });
         self.until("the console agrees", |site| (!site.is_in_console()).then_some(()));
@@ -311,6 +313,13 @@ impl Site {
         for (key, size) in &self.objects {
             assert!(self.request("one", "GET", key, &[], Bytes::new()).ok() == body(key, *size), "{key} differs");
         }
+    }
+
+    /// Checks that nothing needs attention, and that no alert has been sent.
+    pub fn assert_quiet(&mut self) {
+        let status = self.until_status("the redundancy is known", |status| status["verdict"]["level"] != "unknown");
+        assert!(!needs_attention(&status), "{:#}", status["problems"]);
+        assert!(self.alerts.lock().iter().all(|alert| alert["event"] == "test"), "{:#?}", self.alerts.lock());
     }
 
     fn has_alerted(&self) -> bool {
@@ -325,7 +334,7 @@ impl Site {
     }
 
     fn is_in_console(&mut self) -> bool {
-        self.overview().contains(&format!("data-problem=\"{}\"", self.kind.name()))
+        self.overview().split("Hints (").next().unwrap().contains(&format!("data-problem=\"{}\"", self.kind.name()))
     }
 
     /// Keeps its login as long as that works, because a server that cannot write accepts no new one.

@@ -3,7 +3,10 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 
+use cairn_admin_api::api::problem::ProblemKind;
 use cairn_core::units::MIB;
+use cairn_harness::disks::in_mount_namespace;
+use cairn_harness::long_or_selected;
 
 use super::site::{BUCKET, Site, THREE_DISKS};
 
@@ -35,31 +38,63 @@ pub fn drive_nearly_full(site: &mut Site) {
     fill_and_release(site, "nearly_full");
 }
 
+/// The wall clock of the machine `one`.
+struct Calendar(File);
+
+impl Calendar {
+    fn install(site: &mut Site) -> Self {
+        site.run("mkdir /srv/clock");
+        let dir = site.testbed.path("one", "/srv/clock");
+        fs::write(dir.join("clock.c"), include_str!("../network/clock.c")).unwrap();
+        site.run("cc -shared -fPIC -o /srv/clock/clock.so /srv/clock/clock.c");
+        fs::write(dir.join("offset"), 0_i64.to_ne_bytes()).unwrap();
+        for (variable, file) in [("LD_PRELOAD", "clock.so"), ("CLOCK_OFFSET_FILE", "offset")] {
+            site.testbed.env.push((variable, dir.join(file).display().to_string().leak()));
+        }
+        Self(File::options().write(true).open(dir.join("offset")).unwrap())
+    }
+
+    /// Stops the server for a day, and lets it take that day's sample of the free space.
+    fn next_day(&self, site: &mut Site) {
+        site.testbed.stop("one");
+        site.clock_offset_seconds += DAY_SECONDS;
+        self.0.write_all_at(&site.clock_offset_seconds.to_ne_bytes(), 0).unwrap();
+        site.start("one");
+        site.until_status("the free space is known", |status| status["capacity"]["drives"][0].is_object());
+    }
+}
+
+/// A client replaces one of its objects each day. One day has a burst of uploads that fills a third of the disk.
+#[test]
+fn healthy_server_shows_no_problem_for_a_month() {
+    if !long_or_selected() {
+        return;
+    }
+    in_mount_namespace("problems::space::healthy_server_shows_no_problem_for_a_month", |home| {
+        let site = &mut Site::new(home, ProblemKind::DriveFillingUp);
+        let calendar = Calendar::install(site);
+        site.mount("/srv/disk", 800);
+        site.server("/srv/disk/cairn");
+        for day in 0..30 {
+            site.put(&format!("daily-{}", day % 7));
+            for number in 0..if day == 10 { 16 } else { 0 } {
+                site.try_put(&format!("burst-{number}"), 16 * MIB, &[]).ok();
+            }
+            calendar.next_day(site);
+            site.assert_quiet();
+        }
+    });
+}
+
 /// Another program writes 50 MiB a day.
 pub fn drive_filling_up(site: &mut Site) {
-    site.run("mkdir /srv/clock");
-    let path = |name: &str| site.testbed.path("one", "/srv/clock").join(name);
-    let (library, offset_path) = (path("clock.so"), path("offset"));
-    fs::write(path("clock.c"), include_str!("../network/clock.c")).unwrap();
-    site.run("cc -shared -fPIC -o /srv/clock/clock.so /srv/clock/clock.c");
-    let offset = File::create(&offset_path).unwrap();
-    let set_day = |site: &mut Site, day: i64| {
-        site.clock_offset_seconds = day * DAY_SECONDS;
-        offset.write_all_at(&site.clock_offset_seconds.to_ne_bytes(), 0).unwrap();
-    };
-    set_day(site, 0);
-    for (name, path) in [("LD_PRELOAD", library), ("CLOCK_OFFSET_FILE", offset_path)] {
-        site.testbed.env.push((name, path.display().to_string().leak()));
-    }
+    let calendar = Calendar::install(site);
     site.mount("/srv/disk", 800);
     site.server("/srv/disk/cairn");
-    for day in 1..=3 {
-        assert!(!site.status()["problems"].to_string().contains("drive-filling-up"), "this may still be a burst");
-        site.testbed.stop("one");
+    for _ in 0..3 {
+        site.assert_quiet();
         site.run("head -c 50M /dev/zero >>/srv/disk/other");
-        set_day(site, day);
-        site.start("one");
-        site.until_status("the day's sample is taken", |status| status["capacity"]["drives"][0].is_object());
+        calendar.next_day(site);
     }
     site.see();
     assert!(site.follow("cairn du").to_lowercase().contains("other"));

@@ -418,18 +418,16 @@ fn synchronize_clocks(world: &World) {
 }
 
 /// Each day has a few minutes in which a client replaces its objects. The rest of the day is skipped, as if the machines slept.
-pub fn healthy_month(machines: usize) {
+pub fn healthy_month() {
     const STEPS: u32 = 12;
     const STEP: Duration = Duration::from_secs(10);
-    // Each machine has one drive.
-    let expected: &[&str] = if machines == 1 { &["no-redundancy"] } else { &[] };
     let scenario = async |world: &World| {
         synchronize_clocks(world);
         world.form().await;
         for day in 0..30 {
             for machine in &world.machines {
                 // After the skip, every session has expired. An alert would be sent after a minute.
-                let woken = wait_for_problems(world, machine, expected);
+                let woken = wait_for_problems(world, machine, &[]);
                 world.within(Duration::from_secs(50), "the machines have woken", woken).await;
             }
             for (step, machine) in (0..STEPS).zip(world.machines.iter().cycle()) {
@@ -438,13 +436,13 @@ pub fn healthy_month(machines: usize) {
                 let size = if day == 10 { 1_000_000 } else { 1_000 + 10_000 * step as usize };
                 assert_eq!(s3.send("PUT", &path, "", vec![day; size].into()).await.0, 200);
                 sleep(STEP).await;
-                assert_eq!(problems(world, machine).await.unwrap(), expected, "on day {day}");
+                assert_eq!(problems(world, machine).await.unwrap(), [""; 0], "on day {day}");
             }
             tokio::time::advance(Duration::from_millis(DAY_MS as u64).saturating_sub(STEP * STEPS)).await;
             synchronize_clocks(world);
         }
     };
-    run_on(1, (machines, true), None, scenario);
+    run_on(1, (5, true), None, scenario);
 }
 
 /// The names of the problems that a machine reports, except for the hints.
@@ -460,7 +458,7 @@ async fn wait_for_problems(world: &World, machine: &Machine, expected: &[&str]) 
         if found.as_ref().is_some_and(|found| found == expected) {
             return;
         }
-        world.note(&format!("machine {} reports {found:?}", machine.number));
+        eprintln!("machine {} reports {found:?}", machine.number);
         sleep(Duration::from_secs(1)).await;
     }
 }

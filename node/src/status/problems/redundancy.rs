@@ -24,8 +24,11 @@ enum Cause {
 
 pub(super) fn problems(status: &ClusterStatus) -> Vec<Problem> {
     let verdict = status.verdict();
-    let mut problems: Vec<Problem> = verdict.caveats().map(|finding| limitation(&verdict, finding)).collect();
     let by_cause = group_by_cause(status, &verdict);
+    let has_broken_link = by_cause.contains_key(&Cause::Other(ProblemKind::LinkBroken));
+    // A broken link lowers the margin of the metadata.
+    let caveats = verdict.caveats().filter(|it| !(has_broken_link && it.kind == FindingKind::WeakMetadata));
+    let mut problems: Vec<Problem> = caveats.map(|finding| limitation(&verdict, finding)).collect();
     // A read-only server would refuse the commands in all other steps, so give only the one that makes it writable.
     let stopped = verdict.findings.iter().find(|finding| finding.kind == FindingKind::ReadOnly);
     for (cause, findings) in &by_cause {
@@ -40,8 +43,7 @@ pub(super) fn problems(status: &ClusterStatus) -> Vec<Problem> {
         problems.push(problem);
     }
     for (index, node) in status.nodes.iter().enumerate() {
-        let is_cut_off = by_cause.contains_key(&Cause::Other(ProblemKind::LinkBroken));
-        if !node.is_alive() && !is_cut_off && !by_cause.contains_key(&Cause::Node(index)) {
+        if !node.is_alive() && !has_broken_link && !by_cause.contains_key(&Cause::Node(index)) {
             problems.push(absence_without_effect(status, node));
         }
     }
