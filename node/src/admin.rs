@@ -145,8 +145,8 @@ impl Admin {
     }
 
     /// It uses real files, so only the main loop of a process may call it.
-    pub async fn inspect(&self, state: &std::path::Path) -> std::convert::Infallible {
-        inspect::run(&self.status, &self.kms, state).await
+    pub async fn inspect(&self, config: &crate::config::node::NodeConfig) -> std::convert::Infallible {
+        inspect::run(&self.status, &self.kms, config).await
     }
 
     pub fn history(&self) -> &History {

@@ -5,13 +5,17 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use cairn_admin_api::api::kms::NodeKeys;
-use cairn_admin_api::api::problem::Problem;
+use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity};
 use cairn_core::lock::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 /// Longer than a node waits for Vault.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Inspections are normally a minute apart. If the last one is older than this, the next one hangs.
+const AGE_MAX: Duration = Duration::from_secs(5 * 60);
 
 const REQUESTS_MAX: usize = 64;
 
@@ -35,6 +39,8 @@ pub struct Inspector {
 #[derive(Debug, Default)]
 struct State {
     latest: Inspection,
+    /// When `latest` was published, or else when the inspections were started.
+    since: Option<Instant>,
     /// Whether a caller has given up waiting for the checks that are running.
     is_overdue: bool,
 }
@@ -44,16 +50,26 @@ impl Inspector {
     pub fn start(&self) -> mpsc::Receiver<oneshot::Sender<()>> {
         let (sender, receiver) = mpsc::channel(REQUESTS_MAX);
         self.requests.set(sender).expect("the inspections are started only once");
-        self.state.lock().latest.is_incomplete = true;
+        self.publish(Inspection { is_incomplete: true, ..Inspection::default() });
         receiver
     }
 
     pub fn publish(&self, latest: Inspection) {
-        *self.state.lock() = State { latest, is_overdue: false };
+        *self.state.lock() = State { latest, since: Some(Instant::now()), is_overdue: false };
     }
 
     pub fn latest(&self) -> Inspection {
-        self.state.lock().latest.clone()
+        let state = self.state.lock();
+        let mut latest = state.latest.clone();
+        if state.since.is_some_and(|since| since.elapsed() > AGE_MAX) {
+            let message = "the checks of the key files and of Vault hang, so their faults would go unnoticed";
+            let next = "Check the filesystems that hold the state directory, the key files and the drives.";
+            latest
+                .problems
+                .push(Problem::new(ProblemKind::NodeUnchecked, Severity::Warning, message, next).about("keys"));
+            latest.is_incomplete = false;
+        }
+        latest
     }
 
     /// Waits for an inspection that begins after this call. If that takes long, the previous results are marked as incomplete.
@@ -69,5 +85,21 @@ impl Inspector {
             state.is_overdue = true;
             state.latest.is_incomplete = true;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn inspection_that_hangs_needs_attention() {
+        let inspector = Inspector::default();
+        let _requests = inspector.start();
+        inspector.publish(Inspection::default());
+        tokio::time::advance(AGE_MAX).await;
+        assert_eq!(inspector.latest().problems, []);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert!(inspector.latest().problems[0].severity.needs_attention());
     }
 }

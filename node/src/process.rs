@@ -247,7 +247,7 @@ impl Process {
             reason = other_reason => reason,
             never = runtime.keep_root_key_saved(&self.config.state) => match never {},
             never = runtime.record_metrics_history(&self.config.state) => match never {},
-            never = Box::pin(runtime.inspect(&self.config.state)) => match never {},
+            never = Box::pin(runtime.inspect(&self.config)) => match never {},
             never = &mut metrics_server => match never {},
         };
         if !self.config.is_cluster_node() && !self.config.is_temporary {

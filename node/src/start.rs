@@ -187,9 +187,9 @@ impl NodeRuntime {
         self.admin.history().record(Some(metrics_history_dir(state, self.node()))).await
     }
 
-    /// Checks the key files of a state directory and the master keys, for the status. Never completes.
-    pub async fn inspect(&self, state: &Path) -> std::convert::Infallible {
-        self.admin.inspect(state).await
+    /// Checks the key files and the master keys, for the status. Never completes.
+    pub async fn inspect(&self, config: &crate::config::node::NodeConfig) -> std::convert::Infallible {
+        self.admin.inspect(config).await
     }
 
     /// Messages for the operator from this start.

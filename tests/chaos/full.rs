@@ -158,7 +158,7 @@ fn assert_reported_as_full(deployment: &mut Deployment) {
         "{status}"
     );
     let (doctor, code) = deployment.cli("doctor");
-    assert!(code != 0 && doctor.contains("is full (") && doctor.contains("delete objects"), "{doctor}");
+    assert!(code != 0 && doctor.contains("is full (") && doctor.contains("remove other programs' files"), "{doctor}");
 }
 
 fn refuses_everything(status: &serde_json::Value) -> bool {

@@ -157,7 +157,7 @@ async fn until_writes_resume(server: &Server) {
 fn advice_for_a_disk_that_history_has_filled_works() {
     run("growing::advice_for_a_disk_that_history_has_filled_works", async |home| {
         let (server, count) = fill_with_history(home).await;
-        let before_deleting = advice_for(&server, "objects_with_history", "cairn bucket history").await;
+        status_when(&server, |status| status["capacity"]["largest"]["kind"] == "objects_with_history").await;
         paste(&server, &format!("cairn snapshot add {BUCKET} full")).await;
         delete_all(&server, count).await;
         let total = paste(&server, "cairn du").await;
@@ -166,10 +166,39 @@ fn advice_for_a_disk_that_history_has_filled_works() {
         assert!(text.contains(&format!("{total} in 0 objects")) && !text.contains("delete objects"), "{text}");
 
         let command = advice_for(&server, "guaranteed_history", "cairn bucket history").await;
-        assert_eq!(command, before_deleting);
+        let guarantee = printed(&server.cli(&["status"]).0, &format!("cairn bucket history {BUCKET} --guaranteed 7d"));
         paste(&server, &command).await;
         paste(&server, &advice_for(&server, "snapshots", "cairn snapshot rm").await.replace("NAME", "full")).await;
         until_writes_resume(&server).await;
+        paste(&server, &guarantee).await;
+    });
+}
+
+#[test]
+fn advice_for_a_full_disk_gives_up_no_history_that_holds_no_space() {
+    run("growing::advice_for_a_full_disk_gives_up_no_history_that_holds_no_space", async |home| {
+        let server = start_with_objects(home, 250, 1).await;
+        paste(&server, &format!("cairn bucket history {BUCKET} --window 7d")).await;
+        let (s3, source) = (server.s3(), format!("/{BUCKET}/0"));
+        let headers = [("x-amz-copy-source", source.as_str()), ("x-amz-metadata-directive", "REPLACE")];
+        for _ in 0..70 {
+            s3.request("PUT", &source, "", &headers, Bytes::new()).await.ok();
+        }
+        let assert_blames = async |kind: &str| {
+            status_when(&server, |status| status["capacity"]["largest"]["kind"] == kind).await;
+            assert!(!server.cli(&["status"]).0.contains("--guaranteed"));
+        };
+        let disk = Path::new(status(&server)["drives"][0]["path"].as_str().unwrap()).parent().unwrap().to_owned();
+        leave_free(&disk, 50 * MIB);
+        assert_blames("other_files").await;
+
+        fs::remove_file(disk.join("ballast")).unwrap();
+        until_writes_resume(&server).await;
+        let mut count = 1;
+        while put(&s3, count).await {
+            count += 1;
+        }
+        assert_blames("shared").await;
     });
 }
 

@@ -125,7 +125,7 @@ def test_drives_of_a_single_server(new_tab):
         replacement.mkdir()
         tab.open_dialog(tile(tab, drive))
         choose(tab, "Replace", "Replace the drive")
-        tab.expect_text("will be rebuilt")
+        tab.expect_text("or rebuilt from other drives")
         tab.enter({"Directory": str(replacement)})
         choose(tab, "Replace the drive", "The drive was added")
         close(tab)

@@ -36,7 +36,7 @@ def restart(server, while_stopped=lambda: None):
 def test_new_server_shows_first_steps_and_then_live_charts(server, tab):
     tab.open()
     tab.expect_text("Healthy, but not protected against a disk failure")
-    tab.expect_text("all 6 drives share one disk")
+    tab.expect_text("All 6 drives share one disk")
     tab.expect_text("A forecast needs 6 hours of history")
     expect(tab.link("Create a bucket")).to_be_visible()
     tab.audit("overview-empty")

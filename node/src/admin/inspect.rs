@@ -15,6 +15,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep_until};
 
 use crate::api_error::Result;
+use crate::config::node::NodeConfig;
 use crate::config::permissions;
 use crate::inspection::Inspection;
 use crate::kms::{self, Kms, NodeRequest};
@@ -31,6 +32,9 @@ const KEY_SCAN_VERSIONS_MAX: u64 = 1_000_000;
 /// A scan that has found a missing key is repeated after this multiple of its duration, because the objects may be deleted.
 const KEY_SCAN_PAUSE_FACTOR: u32 = 10;
 
+/// Any other scan is repeated after this time, because objects can arrive from a primary site or through another node.
+const KEY_SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
 /// The result of the last search for objects whose master key is missing.
 struct KeyScan {
     /// The keys that this node had.
@@ -39,7 +43,7 @@ struct KeyScan {
     repeat_at: Instant,
 }
 
-pub(super) async fn run(service: &StatusService, kms: &Arc<Kms>, state: &Path) -> Infallible {
+pub(super) async fn run(service: &StatusService, kms: &Arc<Kms>, config: &NodeConfig) -> Infallible {
     let mut requests = service.inspector.start();
     let (mut due, mut scan, mut unreachable_ports) = (Instant::now(), None, Vec::new());
     loop {
@@ -57,7 +61,7 @@ pub(super) async fn run(service: &StatusService, kms: &Arc<Kms>, state: &Path) -
             due = Instant::now() + INTERVAL;
         }
         let mut inspection = Inspection { problems: unreachable_ports.clone(), ..Inspection::default() };
-        if let Err(error) = inspect(service, kms, state, &mut scan, &mut inspection).await {
+        if let Err(error) = inspect(service, kms, config, &mut scan, &mut inspection).await {
             tracing::debug!(%error, "cannot check the keys");
             inspection.is_incomplete = true;
         }
@@ -73,13 +77,13 @@ pub(super) async fn run(service: &StatusService, kms: &Arc<Kms>, state: &Path) -
 async fn inspect(
     service: &StatusService,
     kms: &Arc<Kms>,
-    state: &Path,
+    config: &NodeConfig,
     scan: &mut Option<KeyScan>,
     inspection: &mut Inspection,
 ) -> Result<()> {
-    let (state, drives) = (state.to_owned(), service.local_drives.clone());
+    let (state, files, drives) = (config.state.clone(), permissions::key_files(config), service.local_drives.clone());
     let check_files = move || {
-        let mut problems = permissions::check(&state);
+        let mut problems = permissions::check(&files);
         problems.extend(drives.opened().iter().find_map(|drive| check_device(&state, drive.dir().path())));
         problems
     };
@@ -88,11 +92,11 @@ async fn inspect(
     let Some(keys) = kms.execute(NodeRequest::CheckVault).await? else { return Ok(()) };
     inspection.problems.extend(of_key_sources(&keys));
     inspection.keys = Some(keys.clone());
-    let is_current =
-        |scan: &KeyScan| scan.keys == keys.keys && (scan.problems.is_empty() || Instant::now() < scan.repeat_at);
+    let is_current = |scan: &KeyScan| scan.keys == keys.keys && Instant::now() < scan.repeat_at;
     let mut result = Ok(());
     if !scan.as_ref().is_some_and(is_current) {
-        match scan_keys(service, kms, keys).await {
+        let is_key_missing = scan.iter().flat_map(|scan| &scan.problems).any(|it| it.is(ProblemKind::MasterKeyMissing));
+        match scan_keys(service, kms, keys, is_key_missing).await {
             Ok(new) => *scan = Some(new),
             Err(error) => result = Err(error),
         }
@@ -102,11 +106,12 @@ async fn inspect(
     result
 }
 
-async fn scan_keys(service: &StatusService, kms: &Arc<Kms>, node: NodeKeys) -> Result<KeyScan> {
+/// Once a key is known to be missing, the limit on the versions does not apply, so that growth does not end the problem.
+async fn scan_keys(service: &StatusService, kms: &Arc<Kms>, node: NodeKeys, is_key_missing: bool) -> Result<KeyScan> {
     let (started, keys) = (Instant::now(), node.keys.clone());
     let ledgers = BucketLedgerRow::all(&service.client.read_stale())?;
     let versions = ledgers.iter().fold(0_u64, |sum, (_, ledger)| sum.saturating_add(ledger.versions));
-    if versions > KEY_SCAN_VERSIONS_MAX {
+    if versions > KEY_SCAN_VERSIONS_MAX && !is_key_missing {
         let message = "there are too many objects to check automatically that no master key is missing";
         let next = "After a change of the key file, run `cairn kms status`, which reads all metadata.";
         let problems = vec![Problem::new(ProblemKind::NodeUnchecked, Severity::Hint, message, next)];
@@ -114,7 +119,8 @@ async fn scan_keys(service: &StatusService, kms: &Arc<Kms>, node: NodeKeys) -> R
     }
     let usage = kms::usage::of_local_rows(kms).await?;
     let problems = of_key_usage(&KmsStatus { nodes: vec![node] }, &usage);
-    Ok(KeyScan { keys, problems, repeat_at: Instant::now() + started.elapsed() * KEY_SCAN_PAUSE_FACTOR })
+    let pause = if problems.is_empty() { KEY_SCAN_INTERVAL } else { started.elapsed() * KEY_SCAN_PAUSE_FACTOR };
+    Ok(KeyScan { keys, problems, repeat_at: Instant::now() + pause })
 }
 
 fn check_device(state: &Path, drive: &Path) -> Option<Problem> {

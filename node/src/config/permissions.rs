@@ -1,27 +1,28 @@
 //! Checks the permissions of the key files on this machine.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity};
 use cairn_admin_api::format::shell::quote;
 
+use crate::config::host::is_image;
 use crate::config::master_keys;
-use crate::config::sources::Settings;
-use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
+use crate::config::node::NodeConfig;
 
-/// Returns a problem for each world-readable key file of a state directory.
-pub fn check(dir: &Path) -> Vec<Problem> {
-    let mut files = vec![dir.join("credentials.json"), dir.join(CLUSTER_FILE), master_keys::path_in(dir)];
-    // Ignore a missing or invalid `node.toml`: most nodes have none, and no node starts with an invalid one.
-    if let Ok(config) = Settings::from_file(&dir.join(NODE_FILE)).resolve() {
-        files.extend(config.cluster_file);
-        files.extend(config.master_keys);
-        files.extend(config.vault.and_then(|vault| vault.token_file));
+pub fn key_files(config: &NodeConfig) -> Vec<PathBuf> {
+    let mut files = vec![config.state.join("credentials.json"), config.cluster_file_path()];
+    // Docker and Kubernetes mount secrets world-readable, in a container that has only one user.
+    if !is_image() {
+        files.push(config.master_keys.clone().unwrap_or_else(|| master_keys::path_in(&config.state)));
+        files.extend(config.vault.as_ref().and_then(|vault| vault.token_file.clone()));
     }
-    files.sort();
-    files.dedup();
-    files.into_iter().filter(|file| is_world_readable(file)).map(|file| warning(&file)).collect()
+    files
+}
+
+/// Returns a problem for each of the files that is world-readable.
+pub fn check(files: &[PathBuf]) -> Vec<Problem> {
+    files.iter().filter(|file| is_world_readable(file)).map(|file| warning(file)).collect()
 }
 
 /// Whether the file is world-readable and every directory above it is world-searchable.
@@ -48,17 +49,18 @@ mod tests {
     fn world_readable_key_file_is_reported() {
         let home = tempfile::tempdir().unwrap();
         let mode = |path: &Path, mode| set_permissions(path, Permissions::from_mode(mode)).unwrap();
-        let key = home.path().join("credentials.json");
+        let key = home.path().join("master.keys");
+        let files = key_files(&NodeConfig { master_keys: Some(key.clone()), ..NodeConfig::default() });
         std::fs::write(&key, "{}").unwrap();
         mode(home.path(), 0o755);
         mode(&key, 0o600);
-        assert_eq!(check(home.path()), []);
+        assert_eq!(check(&files), []);
         mode(&key, 0o644);
         // If the temporary directory is itself private, nothing below it is world-readable.
         let reachable =
             home.path().ancestors().skip(1).all(|dir| dir.metadata().unwrap().permissions().mode() & 1 != 0);
-        assert_eq!(check(home.path()).len(), usize::from(reachable));
+        assert_eq!(check(&files).len(), usize::from(reachable));
         mode(home.path(), 0o700);
-        assert_eq!(check(home.path()), [], "a private directory protects its files");
+        assert_eq!(check(&files), [], "a private directory protects its files");
     }
 }

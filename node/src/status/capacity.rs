@@ -63,9 +63,26 @@ pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &S
         }
     }
     let state = if full_nodes.is_empty() { fullest } else { Fullness::Full };
-    let largest = if state == Fullness::Normal { None } else { holders::largest(rows, status)? };
-    status.capacity = Capacity { state, data_refused, full_nodes, drives, largest };
+    let (largest, freeing_bytes) = if state == Fullness::Normal {
+        (None, 0)
+    } else {
+        holders::largest(rows, status, drives.first().and_then(|drive| filesystem_of(status, sources, &drive.id)))?
+    };
+    status.capacity = Capacity { state, data_refused, full_nodes, drives, largest, freeing_bytes };
     Ok(())
+}
+
+fn filesystem_of(status: &ClusterStatus, sources: &Sources<'_>, id: &str) -> Option<holders::Filesystem> {
+    let health = |drive: &Drive| Some(sources.drives.get(drive.id.parse::<DriveId>().ok()?).ok()?.health());
+    let drive = status.drives.iter().find(|drive| drive.id == id)?;
+    let own = health(drive)?;
+    // The devices of other nodes are unknown, so their drives count as one filesystem if they have the same size.
+    let neighbors = status.drives.iter().filter(|other| other.node == drive.node && other.device == drive.device);
+    let neighbors = neighbors.filter_map(health).filter(|other| other.total_bytes == own.total_bytes);
+    Some(holders::Filesystem {
+        used_bytes: own.total_bytes.saturating_sub(own.available_bytes),
+        chunk_bytes: neighbors.map(|other| other.allocated_bytes).sum(),
+    })
 }
 
 #[cfg(test)]

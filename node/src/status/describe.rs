@@ -4,8 +4,9 @@ use std::ops::RangeInclusive;
 
 use cairn_admin_api::api::node::{Node, PeerTls};
 use cairn_admin_api::api::problem::Problem;
-use cairn_admin_api::api::repair::{RestartedTask, StalledJob};
+use cairn_admin_api::api::repair::{RepairJob, RepairJobKind, RestartedTask, StalledJob};
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::jobs;
 use cairn_admin_api::format::problem::job_stuck;
 use cairn_core::capacity::Fullness;
 use cairn_core::task::{TaskPanic, recent_panics};
@@ -86,7 +87,13 @@ impl StatusService {
     /// Samples the free space, and returns the drives that would be nearly full after [`FORECAST_DAYS`] at their present rate.
     fn filling_drives(&self, status: &ClusterStatus) -> Vec<Filling> {
         let mut growth = self.growth.lock();
-        growth.retain(|id| status.drives.iter().any(|drive| drive.id == id));
+        // Data that repair moves to a drive is no growth, so begin again when it has finished.
+        let moves_data = |job: &RepairJob| {
+            job.blocked_by.is_none()
+                && matches!(job.kind, RepairJobKind::Rebuild | RepairJobKind::Drain | RepairJobKind::Rebalance)
+        };
+        let is_moving = jobs::active(&status.repair.jobs).any(moves_data);
+        growth.retain(|id| !is_moving && status.drives.iter().any(|drive| drive.id == id));
         let mut filling = Vec::new();
         for drive in &status.capacity.drives {
             let bytes_per_day = growth.observe(&drive.id, self.clock.wall(), drive.free_bytes);

@@ -206,7 +206,7 @@ fn backup_lapse(backup: &BackupStatus, delay: Duration) -> Lapse {
         || backup::needs_action(&BackupStatus { lapsed: false, ..backup.clone() })
         || backup.target == BackupTarget::Drives
     {
-        "Remove the cause that `cairn backup status` shows. The backup then catches up by itself."
+        "Remove the cause that `cairn backup status` shows, such as a location that is not mounted. The backup then catches up by itself."
     } else {
         "Unless `cairn jobs` shows that data-backup is blocked or paused, the link or --rate is too slow. Raise that, or see `cairn alert threshold --help`."
     };

@@ -242,6 +242,9 @@ mod tests {
 
     #[test]
     fn layout_is_created_once_and_reused() {
+        // Where there are more loopback addresses, use one on which no other test can take a port between the two starts.
+        let listen = if cfg!(target_os = "linux") { "127.0.0.2:0" } else { "127.0.0.1:0" };
+        let prepare = |dir: &Path, nodes| Layout::prepare(dir, nodes, listen.parse().unwrap(), &NodeConfig::default());
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(existing_node_count(dir.path()), None);
         let existing = prepare(dir.path(), 3).unwrap();

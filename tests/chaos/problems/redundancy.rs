@@ -3,7 +3,7 @@
 use cairn_admin_api::api::problem::Severity;
 use cairn_core::units::MIB;
 
-use super::services::restore_from_backup;
+use super::services::{restore_from_backup, server_with_backup};
 use super::site::{Site, THREE_DISKS, body};
 use crate::destroy;
 use crate::scrubbing::try_corrupt;
@@ -83,6 +83,7 @@ pub fn drive_errors(site: &mut Site) {
 }
 
 pub fn data_only_in_backup(site: &mut Site) {
+    server_with_backup(site);
     restore_from_backup(site);
     site.see();
     site.follow_and_confirm("cairn recover finish");

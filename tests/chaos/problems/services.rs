@@ -18,7 +18,7 @@ fn assert_shows(site: &mut Site, words: &str, cause: &str) {
     assert!(text.contains(cause), "{text}");
 }
 
-fn server_with_backup(site: &mut Site) {
+pub fn server_with_backup(site: &mut Site) {
     site.server(THREE_DISKS);
     site.run("cairn backup enable /srv/backup --key-file /etc/cairn/backup.key && cairn backup status --wait");
 }
@@ -34,7 +34,7 @@ pub fn backup_behind(site: &mut Site) {
 
 /// Restores the external backup onto empty drives.
 pub fn restore_from_backup(site: &mut Site) {
-    server_with_backup(site);
+    site.run("cairn backup status --wait");
     site.testbed.stop("one");
     site.run(&format!("mv /etc/cairn /etc/old && rm -r {THREE_DISKS} && mkdir {THREE_DISKS}"));
     site.configure("one", THREE_DISKS);
@@ -43,6 +43,11 @@ pub fn restore_from_backup(site: &mut Site) {
 }
 
 pub fn recovery_unfinished(site: &mut Site) {
+    // With data on the drives, the restore would cause the problem `data-only-in-backup` instead.
+    site.server(THREE_DISKS);
+    site.delete("kept");
+    site.try_put("empty", 0, &[]).ok();
+    site.run("cairn backup enable /srv/backup --key-file /etc/cairn/backup.key");
     restore_from_backup(site);
     site.see();
     site.run(&format!("{} --wait", site.command("cairn recover status")));

@@ -212,6 +212,9 @@ pub struct Capacity {
     /// The largest thing whose space an operator can release. Null unless a drive is full or nearly full.
     #[serde(default)]
     pub largest: Option<SpaceHolder>,
+    /// An estimate of the deleted data that has not been freed yet, without parity. It is 0 if `largest` is null, or if the amount is small.
+    #[serde(default)]
+    pub freeing_bytes: u64,
 }
 
 /// Something that holds space on the drives.
@@ -223,6 +226,9 @@ pub struct SpaceHolder {
     pub bucket: String,
     /// Its size, without parity.
     pub bytes: u64,
+    /// For `guaranteed_history`, the period that is guaranteed.
+    #[serde(default)]
+    pub guaranteed_seconds: u64,
 }
 
 /// What holds space.
@@ -236,6 +242,8 @@ pub enum HolderKind {
     ObjectsWithHistory,
     /// The current and old versions of a bucket.
     Versions,
+    /// The versions of a bucket with Object Lock.
+    Locked,
     /// The parts of unfinished multipart uploads.
     Uploads,
     /// History that is kept even on full drives.
@@ -252,6 +260,10 @@ pub enum HolderKind {
     BackupWindow,
     /// Deleted data that is kept until a recovery is finished.
     Recovery,
+    /// Data that copies, forks or history share to such an extent that no size says what a deletion would free.
+    Shared,
+    /// What the filesystem of the fullest drive holds besides objects, such as the files of other programs.
+    OtherFiles,
     /// A kind that a later release has added.
     #[serde(other)]
     Other,

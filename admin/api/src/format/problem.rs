@@ -107,5 +107,5 @@ pub fn keys_differ(status: &KmsStatus) -> Option<Problem> {
     }
     let message = "the gateways have different master keys, so some objects may be readable on only some of them";
     let next = "Give all nodes the same key file and Vault settings (see `cairn kms status`).";
-    Some(Problem::new(ProblemKind::MasterKeysUnavailable, Note, message, next))
+    Some(Problem::new(ProblemKind::MasterKeysUnavailable, Warning, message, next))
 }

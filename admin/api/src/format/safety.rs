@@ -20,6 +20,7 @@ pub fn headline(status: &ClusterStatus) -> String {
         format!("{}; {}", redundancy_headline(&verdict), titles(&problems))
     };
     match full {
+        Some(full) if verdict.level.is_healthy() && problems.is_empty() => format!("FULL: {}", full.message),
         Some(full) => format!("FULL: {}; {headline}", full.message),
         None => headline,
     }

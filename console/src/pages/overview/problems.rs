@@ -49,9 +49,10 @@ fn item(cx: &Context<'_>, status: &ClusterStatus, problem: &Problem) -> Markup {
         Some(Action::Page(label, url)) => Some(html! { a.button href=(url) { (label) } }),
         _ => None,
     };
-    // The step for a failed drive or node consists of commands, which the button replaces.
+    // The step for a failed drive consists of commands, which the button replaces.
+    let is_about_drive = problem.is(ProblemKind::DriveFailed) || problem.is(ProblemKind::DriveErrors);
     let is_step_folded = !problem.severity.needs_attention()
-        || (button.is_some() && (problem.is(ProblemKind::DriveFailed) || problem.is(ProblemKind::DriveErrors)));
+        || (button.is_some() && is_about_drive && !depends_on_open_files(status, problem));
     let step = html! { p { (ui::message(&problem.next)) } };
     html! {
         li.(tone(problem).class()) data-problem=(problem.name) {
@@ -72,6 +73,11 @@ fn item(cx: &Context<'_>, status: &ClusterStatus, problem: &Problem) -> Markup {
             @if let Some(button) = button { (button) }
         }
     }
+}
+
+/// Whether a restart could lose data, which the step then warns of.
+fn depends_on_open_files(status: &ClusterStatus, problem: &Problem) -> bool {
+    problem.severity == Severity::Critical && status.drives.iter().any(|drive| drive.fault == Some(FaultKind::Detached))
 }
 
 /// The message as the beginning of a sentence. A name keeps its spelling.

@@ -51,7 +51,14 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
     };
     let tone = if verdict.level == SafetyLevel::Safe { Tone::Good } else { Tone::Warning };
     let rows = html! {
-        tr { td { "The loss of a drive" } td { (ui::badge(tone, safety::label(verdict.level))) } td { "Erasure coding " (status.standard) "." } }
+        tr {
+            td { "The loss of a drive" }
+            @if safety::standard_tolerance(status) == Some(0) {
+                td { (badge(false, false)) } td { "The data has no redundancy." }
+            } @else {
+                td { (ui::badge(tone, safety::label(verdict.level))) } td { "Erasure coding " (status.standard) "." }
+            }
+        }
         tr {
             td { "The loss of the site" }
             td { (badge(has_standby || (site.0 && !has_limits), site.0 || replicas > 0)) }

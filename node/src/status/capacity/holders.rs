@@ -1,5 +1,9 @@
 //! Finds the largest thing whose space an operator can release. It reads only the ledgers, so it does not depend on the number of objects.
+//!
+//! Releasing is usually irreversible, and the ledgers count shared data once for each of its users. A holder is therefore named only if the
+//! amount of data on the drives proves that releasing it frees space.
 
+use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::status::{ClusterStatus, HolderKind, SpaceHolder};
 use cairn_core::Geometry;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
@@ -8,32 +12,106 @@ use cairn_state_machine::rows::history::{DeletedBucketRow, HistoryRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 
-pub(super) fn largest(rows: &impl RowSource, status: &ClusterStatus) -> Result<Option<SpaceHolder>, RowError> {
-    let mut largest = pinned_garbage(rows, status)?.unwrap_or_default();
-    let mut consider = |kind, bucket: &BucketRow, bytes| {
+/// The space that the metadata of one version takes on a drive, with its share of the reserve.
+const ROW_BYTES: u64 = 4 * 190;
+
+/// The filesystem of the fullest drive.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Filesystem {
+    /// This includes the reserves.
+    pub used_bytes: u64,
+    /// The chunks of all drives on it.
+    pub chunk_bytes: u64,
+}
+
+/// Sizes without parity, summed over all drives.
+#[derive(Debug, Clone, Copy)]
+struct Sizes {
+    /// What the ledgers count, after compression.
+    logical: u64,
+    /// What the chunks and the rows hold, apart from garbage.
+    physical: u64,
+    garbage: u64,
+}
+
+/// Returns the holder, and the size of the deleted data that will be freed without any action.
+pub(super) fn largest(
+    rows: &impl RowSource,
+    status: &ClusterStatus,
+    fullest: Option<Filesystem>,
+) -> Result<(Option<SpaceHolder>, u64), RowError> {
+    let without_parity = |size: fn(&Drive) -> u64| {
+        let total = status.drives.iter().map(size).fold(0, u64::saturating_add);
+        let geometry = status.standard.parse::<Geometry>();
+        geometry.map_or(total, |geometry| total / geometry.positions() as u64 * geometry.k() as u64)
+    };
+    let sizes = Sizes {
+        logical: status.stored.total_bytes().saturating_sub(status.stored.compression_saved_bytes),
+        physical: without_parity(|drive| drive.bytes).saturating_add(status.stored.bytes_in_metadata),
+        garbage: without_parity(|drive| drive.garbage_bytes),
+    };
+    let in_rows = status.stored.versions.saturating_mul(ROW_BYTES).saturating_add(status.stored.bytes_in_metadata);
+    let fullest = fullest.map(|it| Filesystem { chunk_bytes: it.chunk_bytes.saturating_add(in_rows), ..it });
+    Ok(decide(largest_in_ledgers(rows)?, keeper_of_garbage(rows, status)?, sizes, fullest))
+}
+
+fn decide(
+    largest: SpaceHolder,
+    keeper_of_garbage: Option<HolderKind>,
+    Sizes { logical, physical, garbage }: Sizes,
+    fullest: Option<Filesystem>,
+) -> (Option<SpaceHolder>, u64) {
+    let holder = |kind, bytes| Some(SpaceHolder { kind, bytes, ..SpaceHolder::default() });
+    if let Some(Filesystem { used_bytes, chunk_bytes }) = fullest
+        && chunk_bytes < used_bytes / 4
+    {
+        return (holder(HolderKind::OtherFiles, used_bytes - chunk_bytes), 0);
+    }
+    // Deleted data leaves the ledgers at once, and becomes garbage a little later.
+    let deleted = garbage.saturating_add(physical.saturating_sub(logical));
+    let is_much = deleted > physical.saturating_add(garbage) / 20;
+    let freeing = if is_much && keeper_of_garbage.is_none() { deleted } else { 0 };
+    // Even if all sharing is in the largest holder, this much of it is its own.
+    let own = largest.bytes.saturating_sub(logical.saturating_sub(physical));
+    let found = match keeper_of_garbage {
+        Some(kind) if garbage > own => holder(kind, garbage),
+        _ if largest.bytes == 0 => None,
+        _ if own < largest.bytes / 2 => holder(HolderKind::Shared, physical),
+        _ => Some(largest),
+    };
+    (found, freeing)
+}
+
+fn largest_in_ledgers(rows: &impl RowSource) -> Result<SpaceHolder, RowError> {
+    let mut largest = SpaceHolder::default();
+    let mut consider = |kind, bucket: &BucketRow, bytes, guaranteed_seconds| {
         if bytes > largest.bytes {
-            largest = SpaceHolder { kind, bucket: bucket.name.to_string(), bytes };
+            largest = SpaceHolder { kind, bucket: bucket.name.to_string(), bytes, guaranteed_seconds };
         }
     };
     for (id, bucket) in BucketRow::all(rows)? {
         let history = HistoryRow::get(rows, &id)?;
         let bytes = BucketLedgerRow::get(rows, &id)?.unwrap_or_default().bytes;
-        consider(objects_kind(bucket.versioning, history.as_ref()), &bucket, bytes);
-        consider(HolderKind::Uploads, &bucket, BucketUploadsRow::get(rows, &id)?.unwrap_or_default().bytes);
+        consider(objects_kind(&bucket, history.as_ref()), &bucket, bytes, 0);
+        consider(HolderKind::Uploads, &bucket, BucketUploadsRow::get(rows, &id)?.unwrap_or_default().bytes, 0);
         if let Some(history) = history.filter(|history| history.settings.is_some()) {
-            consider(history_kind(&history), &bucket, history.past_bytes);
+            let guaranteed = history.configured().map_or(0, |settings| settings.guaranteed);
+            consider(history_kind(&history), &bucket, history.past_bytes, guaranteed.into());
         }
     }
     for (id, deleted) in DeletedBucketRow::all(rows)? {
-        consider(HolderKind::DeletedBucket, &deleted.row, HistoryRow::get(rows, &id)?.map_or(0, |it| it.past_bytes));
+        let bytes = HistoryRow::get(rows, &id)?.map_or(0, |history| history.past_bytes);
+        consider(HolderKind::DeletedBucket, &deleted.row, bytes, 0);
     }
-    Ok((largest.bytes > 0).then_some(largest))
+    Ok(largest)
 }
 
-fn objects_kind(versioning: Versioning, history: Option<&HistoryRow>) -> HolderKind {
-    if matches!(history.map(history_kind), Some(HolderKind::GuaranteedHistory | HolderKind::Snapshots)) {
+fn objects_kind(bucket: &BucketRow, history: Option<&HistoryRow>) -> HolderKind {
+    if bucket.lock.is_some() {
+        HolderKind::Locked
+    } else if matches!(history.map(history_kind), Some(HolderKind::GuaranteedHistory | HolderKind::Snapshots)) {
         HolderKind::ObjectsWithHistory
-    } else if matches!(versioning, Versioning::Enabled | Versioning::Suspended) {
+    } else if matches!(bucket.versioning, Versioning::Enabled | Versioning::Suspended) {
         HolderKind::Versions
     } else {
         HolderKind::Objects
@@ -52,19 +130,38 @@ fn history_kind(history: &HistoryRow) -> HolderKind {
     }
 }
 
-/// The garbage, if something keeps it for long. Other garbage needs no action.
-fn pinned_garbage(rows: &impl RowSource, status: &ClusterStatus) -> Result<Option<SpaceHolder>, RowError> {
-    let kind = if status.unfinished_recovery().is_some() {
-        HolderKind::Recovery
-    } else if BackupRow::of(rows, BackupTarget::External)?.destination.is_some_and(|it| it.window_seconds > 0) {
-        HolderKind::BackupWindow
-    } else {
-        return Ok(None);
-    };
-    let with_parity = status.drives.iter().map(|drive| drive.garbage_bytes).fold(0, u64::saturating_add);
-    let bytes = match status.standard.parse::<Geometry>() {
-        Ok(geometry) => with_parity / geometry.positions() as u64 * geometry.k() as u64,
-        Err(_) => with_parity,
-    };
-    Ok(Some(SpaceHolder { kind, bucket: String::new(), bytes }))
+/// What keeps the garbage for long, if anything does.
+fn keeper_of_garbage(rows: &impl RowSource, status: &ClusterStatus) -> Result<Option<HolderKind>, RowError> {
+    if status.unfinished_recovery().is_some() {
+        return Ok(Some(HolderKind::Recovery));
+    }
+    let has_window = BackupRow::of(rows, BackupTarget::External)?.destination.is_some_and(|it| it.window_seconds > 0);
+    Ok(has_window.then_some(HolderKind::BackupWindow))
+}
+
+#[cfg(test)]
+mod tests {
+    use HolderKind::{BackupWindow, GuaranteedHistory, OtherFiles, Shared};
+
+    use super::*;
+
+    #[test]
+    fn history_is_named_only_if_releasing_it_frees_space() {
+        // The size of the history; the logical, physical and garbage bytes; what keeps garbage; the kind and the bytes being freed.
+        for (history, (logical, physical, garbage), keeper, expected) in [
+            (200, (300, 300, 0), None, (Some(GuaranteedHistory), 0)),
+            (200, (350, 300, 5), None, (Some(GuaranteedHistory), 0)),
+            (560, (880, 320, 0), None, (Some(Shared), 0)),
+            (20, (40, 320, 0), None, (Some(GuaranteedHistory), 280)),
+            (20, (40, 40, 280), None, (Some(GuaranteedHistory), 280)),
+            (20, (40, 40, 280), Some(BackupWindow), (Some(BackupWindow), 0)),
+            (0, (0, 0, 320), None, (None, 320)),
+            (20, (30, 30, 0), None, (Some(OtherFiles), 0)),
+        ] {
+            let largest = SpaceHolder { kind: GuaranteedHistory, bytes: history, ..SpaceHolder::default() };
+            let filesystem = Filesystem { used_bytes: 400, chunk_bytes: physical + garbage };
+            let (holder, freeing) = decide(largest, keeper, Sizes { logical, physical, garbage }, Some(filesystem));
+            assert_eq!((holder.map(|it| it.kind), freeing), expected, "{history} of {logical}, {physical}, {garbage}");
+        }
+    }
 }

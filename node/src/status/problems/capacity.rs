@@ -3,7 +3,8 @@
 use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity, Subject};
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness, HolderKind, SpaceHolder};
 use cairn_admin_api::format::advice::ADD_DRIVE;
-use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::format::{bytes, counted, duration};
+use cairn_core::Geometry;
 
 /// A drive is filling up if it will be nearly full within this many days.
 pub const FORECAST_DAYS: u64 = 14;
@@ -36,7 +37,7 @@ pub(super) fn problems(status: &ClusterStatus, filling: &[Filling]) -> Option<Pr
         None => format!("the metadata drives of node {} are full", capacity.full_nodes.join(", ")),
     };
     let others = capacity.drives.iter().filter(|drive| drive.state != Fullness::Normal && Some(*drive) != first);
-    let problem = Problem::new(kind, severity, format!("{state}, {effect}"), step(capacity));
+    let problem = Problem::new(kind, severity, format!("{state}, {effect}"), step(status));
     Some(
         Problem { subject: first.map(subject), ..problem }
             .with_details(refusal(status))
@@ -88,15 +89,33 @@ fn other_ways() -> String {
     )
 }
 
-fn step(capacity: &Capacity) -> String {
-    match &capacity.largest {
-        Some(holder) => format!("{} You can also {}", release(holder), other_ways()),
-        None => format!("To free space, {}", other_ways()),
+/// The steps that lose nothing come first.
+fn step(status: &ClusterStatus) -> String {
+    let capacity = &status.capacity;
+    let mut steps = Vec::new();
+    if capacity.freeing_bytes > 0 {
+        let size = bytes(capacity.freeing_bytes);
+        steps.push(format!(
+            "About {size} of deleted data has not been freed yet, so first wait a minute, and check the status again."
+        ));
     }
+    let stripe_width = status.standard.parse::<Geometry>().map_or(usize::MAX, Geometry::positions);
+    if capacity.drives.iter().filter(|drive| drive.state == Fullness::Normal).count() >= stripe_width {
+        steps.push("Other drives have room: run `cairn rebalance apply` to move data to them.".to_owned());
+    }
+    if !steps.is_empty() {
+        steps.push("Continue only if that is not enough.".to_owned());
+    }
+    steps.push(match &capacity.largest {
+        Some(holder) => format!("{} You can also {}", release(holder), other_ways()),
+        None if status.stored.versions > 0 => format!("To free space, delete objects, {}", other_ways()),
+        None => format!("To free space, {}", other_ways()),
+    });
+    steps.join(" ")
 }
 
 /// Says what holds the space, how to release it, and what is lost by that.
-fn release(SpaceHolder { kind, bucket, bytes: size }: &SpaceHolder) -> String {
+fn release(SpaceHolder { kind, bucket, bytes: size, guaranteed_seconds }: &SpaceHolder) -> String {
     let size = bytes(*size);
     match kind {
         HolderKind::Objects => {
@@ -105,25 +124,30 @@ fn release(SpaceHolder { kind, bucket, bytes: size }: &SpaceHolder) -> String {
             )
         }
         HolderKind::ObjectsWithHistory => format!(
-            "Bucket {bucket} holds {size}, but deleting objects frees nothing while its history keeps them. First run `cairn bucket \
-             history {bucket} --guaranteed 0s`, and delete the snapshots that `cairn snapshot ls {bucket}` lists. Full drives then \
-             discard the oldest history."
+            "Bucket {bucket} holds {size}. Its history keeps what you delete, so freeing space takes two steps. Delete objects that you \
+             no longer need, and then let the history go, as described in docs/how-to/capacity.md."
         ),
         HolderKind::Versions => format!(
-            "Bucket {bucket} holds {size} in current and old versions, which `cairn du {bucket}` shows. To free space, delete objects \
-             by version id, which cannot be undone. A delete marker frees nothing."
+            "Bucket {bucket} holds {size} in current and old versions, which `cairn du {bucket}` shows. Delete objects by version id, \
+             or add a lifecycle rule that expires noncurrent versions. Neither can be undone. A delete marker frees nothing."
+        ),
+        HolderKind::Locked => format!(
+            "Bucket {bucket} holds {size} under Object Lock. Its versions can be deleted, by version id, only after their retention has ended."
         ),
         HolderKind::Uploads => format!(
             "Unfinished uploads to bucket {bucket} hold {size}. List them with `aws s3api list-multipart-uploads --bucket {bucket}`, and \
-             abort those that will not be completed."
+             end those that will not be completed with `aws s3api abort-multipart-upload`."
         ),
         HolderKind::GuaranteedHistory => format!(
             "The history of bucket {bucket} holds {size}, and deleting objects only adds to it. Run `cairn bucket history {bucket} \
-             --guaranteed 0s`. Full drives then discard the oldest history, after which those moments cannot be read or restored."
+             --guaranteed 0s`. Full drives may then discard ALL of that history, which can no longer be read or restored. When there is \
+             space again, protect new history with `cairn bucket history {bucket} --guaranteed {}`.",
+            duration::exact(*guaranteed_seconds)
         ),
         HolderKind::Snapshots => format!(
-            "The snapshots and the history of bucket {bucket} hold {size}. List the snapshots with `cairn snapshot ls {bucket}`, and \
-             delete the oldest with `cairn snapshot rm {bucket} NAME` (NAME is its name). Those moments can then no longer be restored."
+            "The snapshots and the history of bucket {bucket} hold {size}. A snapshot keeps the objects of its time that have since been \
+             deleted or overwritten. List the snapshots with `cairn snapshot ls {bucket}`, and delete one that you no longer need with \
+             `cairn snapshot rm {bucket} NAME` (NAME is its name). That moment can then no longer be restored."
         ),
         HolderKind::History => format!(
             "The history of bucket {bucket} holds {size}, and is discarded when writes need the space. To discard all of it now, run \
@@ -143,6 +167,14 @@ fn release(SpaceHolder { kind, bucket, bytes: size }: &SpaceHolder) -> String {
         ),
         HolderKind::Recovery => format!(
             "{size} of deleted data is kept until the recovery is finished. Follow the advice of `cairn recover status`."
+        ),
+        HolderKind::Shared => format!(
+            "Copies, forks or history share much of the {size} that is stored, so a deletion may free less than the sizes that \
+             `cairn du` shows. Data is freed when nothing refers to it any more."
+        ),
+        HolderKind::OtherFiles => format!(
+            "Most of that filesystem, {size}, is not used by objects, so deleting them would free little. `cairn du` shows how much \
+             other programs' files take."
         ),
         HolderKind::Other => format!("`cairn du` shows what holds {size}."),
     }

@@ -94,18 +94,27 @@ pub(super) fn without_finding(status: &ClusterStatus, drive: &Drive) -> Option<P
     } else {
         return None;
     };
-    Some(Problem::new(ProblemKind::DriveFailed, Severity::Note, message, next).about(drive))
+    // Repair can finish before an alert is due, and the death of a disk must not pass unnoticed.
+    let severity = if drive.replaced || drive.stranded { Severity::Note } else { Severity::Warning };
+    Some(Problem::new(ProblemKind::DriveFailed, severity, message, next).about(drive))
 }
 
 /// What repair needs in order to restore the redundancy.
 pub(super) fn repair_step(status: &ClusterStatus) -> String {
     if status.repair.paused {
         RESUME_REPAIR.to_owned()
-    } else if status.data.stripes_needing_a_drive + status.repair.waiting_for_a_drive > 0 {
+    } else if lacks_a_drive(status) {
         format!("Repair has no drive to rebuild on: add one with {ADD_DRIVE}.")
     } else {
         "Wait for repair to finish checking and rebuilding: `cairn repair status` shows its progress.".to_owned()
     }
+}
+
+/// The counts of repair are from its last scan, which may be older than the replacement of a drive.
+fn lacks_a_drive(status: &ClusterStatus) -> bool {
+    let is_empty = |drive: &Drive| drive.state == DriveState::Active && drive.problem.is_none() && drive.chunks == 0;
+    let is_just_replaced = status.drives.iter().any(|drive| drive.replaced) && status.drives.iter().any(is_empty);
+    status.data.stripes_needing_a_drive + status.repair.waiting_for_a_drive > 0 && !is_just_replaced
 }
 
 fn step_for_lost(status: &ClusterStatus, drive: &Drive) -> String {

@@ -205,9 +205,11 @@ fn step_for_node(status: &ClusterStatus, node: &Node) -> String {
     }
     // The command names the node by id, because its replacement may have the same address.
     let remove = format!("`cairn node rm {} --gone --wait`", node.id);
+    // Fewer than three nodes tolerate no failure.
+    let replace = if status.nodes.len() <= 3 { "add a new node first (docs/how-to/cluster.md), and " } else { "" };
     if status.drives.iter().any(|drive| drive.node == node.id && drive.state != DriveState::Lost) {
         format!(
-            "Start node {name}, or check the network and firewall if it is running. If it is permanently lost, run {remove}."
+            "Start node {name}, or check the network and firewall if it is running. If it is permanently lost, {replace}run {remove}."
         )
     } else if status.data.stripes_lost > 0 && status.drives.iter().any(|it| it.node == node.id && it.chunks > 0) {
         format!(

@@ -1,6 +1,7 @@
 //! The problems of backups, targets, the standby, background jobs and other services of the whole cluster.
 
 use cairn_admin_api::api::alert::Alert;
+use cairn_admin_api::api::backup::BackupTarget;
 use cairn_admin_api::api::consumer::{ConsumerTotals, Transfers};
 use cairn_admin_api::api::problem::Severity::{Note, Warning};
 use cairn_admin_api::api::problem::{Problem, ProblemKind, Subject};
@@ -52,6 +53,10 @@ fn of_protections(status: &ClusterStatus) -> Vec<Problem> {
             None => problems.push(note),
         }
     }
+    // The backup on the drives fails whenever they refuse new data, which has a problem of its own.
+    let drive_backup = Subject::from(BackupTarget::Drives.to_string().as_str());
+    let is_effect = |it: &Problem| it.is(ProblemKind::BackupBehind) && it.subject.as_ref() == Some(&drive_backup);
+    problems.retain(|problem| !(status.capacity.is_full() && is_effect(problem)));
     problems
 }
 
@@ -71,7 +76,8 @@ fn of_lapse(status: &ClusterStatus, Lapse { protection, subject, message, remedy
 /// What is wrong with the backups, the targets and the standby, however long it has lasted.
 fn faults(status: &ClusterStatus) -> Vec<Problem> {
     let mut notes = Vec::new();
-    for backup in &status.backups {
+    // An unfinished recovery pauses the external backup.
+    for backup in status.backups.iter().filter(|backup| !backup.paused || status.unfinished_recovery().is_none()) {
         if let Some(message) = backup::advice(backup) {
             let note = Problem::new(ProblemKind::BackupBehind, Note, message, "See `cairn backup status`.");
             notes.push(note.about(backup.target.to_string().as_str()));
@@ -129,6 +135,8 @@ fn of_rollback(status: &ClusterStatus) -> Option<Problem> {
             let next = "When you have checked the data, stop the server and delete its drives.";
             Some(Problem::new(ProblemKind::RecoveryUnfinished, Note, message, next))
         }
+        // The problem `data-only-in-backup` then has the same step.
+        Some(_) if status.verdict().depends_on_backup() => None,
         Some(recovery) => {
             let message = format!("the recovery to {} is unfinished, so no space is freed", recovery.recovered_at);
             let next = "Read the report of `cairn recover status`, and then run `cairn recover finish`.";

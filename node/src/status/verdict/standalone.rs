@@ -39,7 +39,7 @@ fn check_new_data(seen: &Observations<'_>, findings: &mut Findings) {
     };
     let is_lost = |drive: &&Drive| drive.state == DriveState::Lost && !drive.replaced;
     let failed = || seen.status.drives.iter().filter(|drive| is_lost(drive) || drive.has_failed());
-    let commands = failed().map(|drive| format!("{} for {}", replace_command(seen.status, drive), drive.label));
+    let commands = failed().map(|drive| replace_command(seen.status, drive));
     let command = commands.reduce(|first, next| format!("{first}, and {next}"));
     let command = command.unwrap_or_else(|| ADD_DRIVE.to_owned());
     let with_errors = failed().find(|drive| drive.write_errors > 0);

@@ -101,14 +101,14 @@ problem_kinds! {
     LinkBroken = "link-broken", "some nodes cannot reach each other";
 
     /// A node does not respond, or is still starting. The other nodes serve the requests. After the grace
-    /// period, 15 minutes by default, its data is rebuilt on them.
+    /// period, 15 minutes by default, its data is rebuilt on them if they have enough drives.
     ///
     /// Start the node. If the machine is permanently lost, remove the node with `cairn node rm`, as
     /// described in docs/how-to/cluster-operations.md.
     NodeDown = "node-down", "a node is down";
 
     /// A drive is missing, does not respond, or returns errors on writes. Reads use the other drives. The
-    /// problem lasts until the drive works again, or its data has been rebuilt.
+    /// problem lasts until the drive works again, or has been replaced or removed.
     ///
     /// If a cable or a mount was at fault, correct that and restart the server. Otherwise mount a new disk,
     /// and replace the drive. Keep the old disk attached until the status is healthy, because Cairn copies
@@ -220,7 +220,7 @@ problem_kinds! {
     /// See docs/how-to/capacity.md.
     DriveFull = "drive-full", "a drive is full";
 
-    /// At least 90% of the filesystem of a drive is used. Uploads will be refused when it is full.
+    /// At least 90% of the filesystem of a drive is used or reserved. Uploads will be refused when it is full.
     ///
     /// The next step names the largest thing whose space you can release. You can also enlarge the
     /// filesystem, or add a drive and rebalance. See docs/how-to/capacity.md.
@@ -244,7 +244,7 @@ problem_kinds! {
     /// Objects are encrypted with a master key that a node does not have, or has in a different form. They
     /// cannot be read through that node.
     ///
-    /// Restore the key to the key file, and run `cairn kms reload`. Each node checks this when it starts
+    /// Restore the key to the key file, and run `cairn kms reload`. Each node checks this once a day,
     /// and when its keys change. With more than a million object versions, only `cairn kms status` checks
     /// it. See docs/how-to/keys.md.
     MasterKeyMissing = "master-key-missing", "a master key is missing";
