@@ -169,7 +169,6 @@ impl DirectoryStore {
         if dir != self.path {
             // Packs leave a larger reserve, because freeing packs requires space for the log and for new restore points.
             reserve += reserve / 4;
-            files.create_dir_all(&dir).map_err(self.failed("create a directory"))?;
         }
         if space.available_bytes < reserve + contents.len() as u64 {
             let (free, reserve) = (space.available_bytes / MIB, reserve / MIB);
@@ -179,15 +178,39 @@ impl DirectoryStore {
         let (now, random) = (self.context.clock.wall().0, self.context.entropy.next_u64());
         let temporary = self.path.join(format!("{TEMPORARY_PREFIX}{now}-{random:016x}"));
         let file = files.create(&temporary).map_err(self.failed("create a file"))?;
+        // The filesystem may have been unmounted since the first check. Once the file is on the right one, the rename cannot go astray.
+        if name != LABEL_NAME
+            && let Err(error) = self.require_label(files)
+        {
+            drop(file);
+            remove_temporary(files, &temporary);
+            return Err(error);
+        }
         let synced = file.write_all_vectored_at(&[contents], 0).and_then(|()| file.sync_data());
         drop(file);
-        // Sync the temporary name first: a rename into another directory is durable only if both names are durable.
-        let synced = synced.and_then(|()| if dir == self.path { Ok(()) } else { files.sync_dir(&self.path) });
-        let renamed = synced.and_then(|()| files.rename(&temporary, &self.path.join(name)));
+        let renamed = synced.and_then(|()| self.rename(files, &temporary, name));
         if renamed.is_err() {
             remove_temporary(files, &temporary);
         }
         renamed.and_then(|()| files.sync_dir(&dir)).map_err(self.failed("write a file"))
+    }
+
+    fn rename(&self, files: &dyn FileSystem, temporary: &Path, name: &str) -> io::Result<()> {
+        let (dir, path) = (self.directory_of(name), self.path.join(name));
+        if dir == self.path {
+            return files.rename(temporary, &path);
+        }
+        // Sync the temporary name first: a rename into another directory is durable only if both names are durable.
+        files.sync_dir(&self.path)?;
+        match files.rename(temporary, &path) {
+            // Without the label, the path is an empty mount point, in which nothing may be created.
+            Err(error) if is_missing(&error) && self.require_label(files).is_ok() => {
+                files.create_dir_all(&dir)?;
+                files.sync_dir(&self.path)?;
+                files.rename(temporary, &path)
+            }
+            result => result,
+        }
     }
 
     fn read(&self, files: &dyn FileSystem, name: String) -> Result<Bytes, StoreError> {
