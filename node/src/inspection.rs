@@ -62,7 +62,7 @@ impl Inspector {
         let state = self.state.lock();
         let mut latest = state.latest.clone();
         if state.since.is_some_and(|since| since.elapsed() > AGE_MAX) {
-            let message = "the checks of the key files and of Vault hang, so their faults would go unnoticed";
+            let message = "the checks of the keys have not finished for five minutes, so new faults would go unnoticed";
             let next = "Check the filesystems that hold the state directory, the key files and the drives.";
             latest
                 .problems

@@ -165,10 +165,12 @@ fn advice_for_a_disk_that_history_has_filled_works() {
         let text = server.cli(&["status"]).0;
         assert!(text.contains(&format!("{total} in 0 objects")) && !text.contains("delete objects"), "{text}");
 
+        let removal = advice_for(&server, "snapshots", "cairn snapshot rm").await;
+        assert!(!server.cli(&["status"]).0.contains("--guaranteed"), "a lower guarantee would free nothing yet");
+        paste(&server, &removal.replace("NAME", "full")).await;
         let command = advice_for(&server, "guaranteed_history", "cairn bucket history").await;
         let guarantee = printed(&server.cli(&["status"]).0, &format!("cairn bucket history {BUCKET} --guaranteed 7d"));
         paste(&server, &command).await;
-        paste(&server, &advice_for(&server, "snapshots", "cairn snapshot rm").await.replace("NAME", "full")).await;
         until_writes_resume(&server).await;
         paste(&server, &guarantee).await;
     });
@@ -344,7 +346,7 @@ async fn fill_and_free(server: &Server, first: u64) {
         // Repeat until the status is `FULL`, because garbage collection may still free the old chunks of re-encoded data.
         let (text, code) = server.cli(&["status"]);
         if text.starts_with("FULL") {
-            assert!(code == 3 && text.to_lowercase().contains("delete objects"), "{text}");
+            assert!(code == 3 && text.contains("To make room"), "{text}");
             break;
         }
         assert!(started.elapsed() < TIMEOUT, "{text}");

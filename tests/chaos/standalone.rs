@@ -190,7 +190,11 @@ async fn server_heals_by_itself_and_accepts_a_new_disk_at_the_same_path() {
     destroy(&drives[2]);
     until_node("the drive is rebuilt", async || {
         let (text, code) = server.cli(&["status", "--verbose"]);
-        code == 0 && text.contains("disk-3 is lost") && text.contains("3 copies of the log on 6 drives")
+        // The lost drive needs attention until it is replaced.
+        code == 3
+            && text.starts_with("NEEDS ATTENTION")
+            && text.contains("disk-3 is lost")
+            && text.contains("3 copies of the log on 6 drives")
     })
     .await;
     server.wait_until_closed(&drives[2], TIMEOUT);
@@ -199,7 +203,7 @@ async fn server_heals_by_itself_and_accepts_a_new_disk_at_the_same_path() {
     fs::create_dir(&drives[2]).unwrap();
     let server = launch.start();
     server.wait_until_redundant(TIMEOUT);
-    assert!(cli_ok(&server, &["doctor"]).contains("slow without a spare drive"));
+    assert!(cli_unchecked(&server, &["doctor"]).contains("slow without a spare drive"));
     cli_ok(&server, &["drive", "replace", "disk-3", drives[2].to_str().unwrap()]);
     until_node("the old drive is removed", async || {
         let text = cli_unchecked(&server, &["status", "--verbose"]);

@@ -54,8 +54,8 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
             @if status.stored.buckets == 0 { (first_steps()) }
         }
         (stats(&status, history.as_ref().ok()))
-        (protection::card(cx, &status))
         (charts::section(&history, range))
+        (protection::card(cx, &status))
         div.columns { (safety::durability(&status)) (capacity(&status, &history)) }
     };
     Ok(Page::new(Section::Overview, "Overview", body).script("charts.js").live(REFRESH_SECONDS).into())

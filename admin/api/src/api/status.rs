@@ -260,7 +260,7 @@ pub enum HolderKind {
     BackupWindow,
     /// Deleted data that is kept until a recovery is finished.
     Recovery,
-    /// Data that copies, forks or history share to such an extent that no size says what a deletion would free.
+    /// Data that is shared or compressed to such an extent that no size says what a deletion would free.
     Shared,
     /// What the filesystem of the fullest drive holds besides objects, such as the files of other programs.
     OtherFiles,

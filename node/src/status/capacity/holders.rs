@@ -1,7 +1,7 @@
 //! Finds the largest thing whose space an operator can release. It reads only the ledgers, so it does not depend on the number of objects.
 //!
-//! Releasing is usually irreversible, and the ledgers count shared data once for each of its users. A holder is therefore named only if the
-//! amount of data on the drives proves that releasing it frees space.
+//! Releasing is usually irreversible, and the ledgers count data before compression, and once for each of its users. A holder is therefore
+//! named only if the amount of data on the drives proves that at least half of its size is its own.
 
 use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::status::{ClusterStatus, HolderKind, SpaceHolder};
@@ -27,7 +27,7 @@ pub(super) struct Filesystem {
 /// Sizes without parity, summed over all drives.
 #[derive(Debug, Clone, Copy)]
 struct Sizes {
-    /// What the ledgers count, after compression.
+    /// What the ledgers count.
     logical: u64,
     /// What the chunks and the rows hold, apart from garbage.
     physical: u64,
@@ -46,7 +46,7 @@ pub(super) fn largest(
         geometry.map_or(total, |geometry| total / geometry.positions() as u64 * geometry.k() as u64)
     };
     let sizes = Sizes {
-        logical: status.stored.total_bytes().saturating_sub(status.stored.compression_saved_bytes),
+        logical: status.stored.total_bytes(),
         physical: without_parity(|drive| drive.bytes).saturating_add(status.stored.bytes_in_metadata),
         garbage: without_parity(|drive| drive.garbage_bytes),
     };
@@ -63,19 +63,17 @@ fn decide(
 ) -> (Option<SpaceHolder>, u64) {
     let holder = |kind, bytes| Some(SpaceHolder { kind, bytes, ..SpaceHolder::default() });
     if let Some(Filesystem { used_bytes, chunk_bytes }) = fullest
-        && chunk_bytes < used_bytes / 4
+        && chunk_bytes < used_bytes / 3
     {
         return (holder(HolderKind::OtherFiles, used_bytes - chunk_bytes), 0);
     }
-    // Deleted data leaves the ledgers at once, and becomes garbage a little later.
-    let deleted = garbage.saturating_add(physical.saturating_sub(logical));
-    let is_much = deleted > physical.saturating_add(garbage) / 20;
-    let freeing = if is_much && keeper_of_garbage.is_none() { deleted } else { 0 };
-    // Even if all sharing is in the largest holder, this much of it is its own.
+    let noticeable = physical.saturating_add(garbage) / 20;
+    let freeing = if garbage > noticeable && keeper_of_garbage.is_none() { garbage } else { 0 };
+    // Even if all sharing and compression is in the largest holder, this much of it is its own.
     let own = largest.bytes.saturating_sub(logical.saturating_sub(physical));
     let found = match keeper_of_garbage {
         Some(kind) if garbage > own => holder(kind, garbage),
-        _ if largest.bytes == 0 => None,
+        _ if largest.bytes <= freeing => None,
         _ if own < largest.bytes / 2 => holder(HolderKind::Shared, physical),
         _ => Some(largest),
     };
@@ -118,14 +116,14 @@ fn objects_kind(bucket: &BucketRow, history: Option<&HistoryRow>) -> HolderKind 
     }
 }
 
-/// The ledger does not say which part of a history each rule keeps. This returns the first rule that applies, so that an operator
-/// who follows the advice is led through them in turn.
+/// The ledger does not say which part of a history each rule keeps. Snapshots come before the guarantee, because they can be
+/// given up one at a time.
 fn history_kind(history: &HistoryRow) -> HolderKind {
     match history.configured() {
         _ if history.keeps_received() => HolderKind::PairedHistory,
         None => HolderKind::PairedHistory,
-        Some(settings) if settings.guaranteed > 0 => HolderKind::GuaranteedHistory,
         Some(_) if history.snapshots > 0 => HolderKind::Snapshots,
+        Some(settings) if settings.guaranteed > 0 => HolderKind::GuaranteedHistory,
         Some(_) => HolderKind::History,
     }
 }
@@ -152,11 +150,13 @@ mod tests {
             (200, (300, 300, 0), None, (Some(GuaranteedHistory), 0)),
             (200, (350, 300, 5), None, (Some(GuaranteedHistory), 0)),
             (560, (880, 320, 0), None, (Some(Shared), 0)),
-            (20, (40, 320, 0), None, (Some(GuaranteedHistory), 280)),
-            (20, (40, 40, 280), None, (Some(GuaranteedHistory), 280)),
+            (355, (590, 236, 0), None, (Some(Shared), 0)),
+            (100, (120, 145, 0), None, (Some(GuaranteedHistory), 0)),
+            (200, (240, 240, 80), None, (Some(GuaranteedHistory), 80)),
+            (20, (40, 40, 280), None, (None, 280)),
             (20, (40, 40, 280), Some(BackupWindow), (Some(BackupWindow), 0)),
             (0, (0, 0, 320), None, (None, 320)),
-            (20, (30, 30, 0), None, (Some(OtherFiles), 0)),
+            (44, (100, 100, 0), None, (Some(OtherFiles), 0)),
         ] {
             let largest = SpaceHolder { kind: GuaranteedHistory, bytes: history, ..SpaceHolder::default() };
             let filesystem = Filesystem { used_bytes: 400, chunk_bytes: physical + garbage };

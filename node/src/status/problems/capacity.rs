@@ -100,17 +100,17 @@ fn step(status: &ClusterStatus) -> String {
         ));
     }
     let stripe_width = status.standard.parse::<Geometry>().map_or(usize::MAX, Geometry::positions);
-    if capacity.drives.iter().filter(|drive| drive.state == Fullness::Normal).count() >= stripe_width {
+    if capacity.drives.len() > stripe_width && capacity.drives.iter().any(|drive| drive.state == Fullness::Normal) {
         steps.push("Other drives have room: run `cairn rebalance apply` to move data to them.".to_owned());
     }
-    if !steps.is_empty() {
-        steps.push("Continue only if that is not enough.".to_owned());
+    steps.push(format!("To make room without losing anything, {}", other_ways()));
+    match &capacity.largest {
+        Some(holder) => steps.push(release(holder)),
+        None if capacity.freeing_bytes == 0 && status.stored.versions > 0 => {
+            steps.push("You can also delete objects.".to_owned())
+        }
+        None => {}
     }
-    steps.push(match &capacity.largest {
-        Some(holder) => format!("{} You can also {}", release(holder), other_ways()),
-        None if status.stored.versions > 0 => format!("To free space, delete objects, {}", other_ways()),
-        None => format!("To free space, {}", other_ways()),
-    });
     steps.join(" ")
 }
 
@@ -124,8 +124,9 @@ fn release(SpaceHolder { kind, bucket, bytes: size, guaranteed_seconds }: &Space
             )
         }
         HolderKind::ObjectsWithHistory => format!(
-            "Bucket {bucket} holds {size}. Its history keeps what you delete, so freeing space takes two steps. Delete objects that you \
-             no longer need, and then let the history go, as described in docs/how-to/capacity.md."
+            "Bucket {bucket} holds {size}. Its history keeps what you delete, so freeing space takes two steps. First delete objects that \
+             you no longer need; in a versioned bucket, delete them by version id, because a delete marker frees nothing. When \
+             `cairn du` shows their size as history, let the history go, as described in docs/how-to/capacity.md."
         ),
         HolderKind::Versions => format!(
             "Bucket {bucket} holds {size} in current and old versions, which `cairn du {bucket}` shows. Delete objects by version id, \
@@ -140,14 +141,15 @@ fn release(SpaceHolder { kind, bucket, bytes: size, guaranteed_seconds }: &Space
         ),
         HolderKind::GuaranteedHistory => format!(
             "The history of bucket {bucket} holds {size}, and deleting objects only adds to it. Run `cairn bucket history {bucket} \
-             --guaranteed 0s`. Full drives may then discard ALL of that history, which can no longer be read or restored. When there is \
-             space again, protect new history with `cairn bucket history {bucket} --guaranteed {}`.",
+             --guaranteed 0s`. That discards the history at once, possibly ALL of it, and it cannot be read or restored afterwards. When \
+             there is space again, protect new history with `cairn bucket history {bucket} --guaranteed {}`.",
             duration::exact(*guaranteed_seconds)
         ),
         HolderKind::Snapshots => format!(
             "The snapshots and the history of bucket {bucket} hold {size}. A snapshot keeps the objects of its time that have since been \
              deleted or overwritten. List the snapshots with `cairn snapshot ls {bucket}`, and delete one that you no longer need with \
-             `cairn snapshot rm {bucket} NAME` (NAME is its name). That moment can then no longer be restored."
+             `cairn snapshot rm {bucket} NAME` (NAME is its name). That moment can then no longer be restored. This frees nothing \
+             that another snapshot or the guaranteed history also keeps, and lowering the guarantee frees nothing that a snapshot keeps."
         ),
         HolderKind::History => format!(
             "The history of bucket {bucket} holds {size}, and is discarded when writes need the space. To discard all of it now, run \
@@ -169,7 +171,7 @@ fn release(SpaceHolder { kind, bucket, bytes: size, guaranteed_seconds }: &Space
             "{size} of deleted data is kept until the recovery is finished. Follow the advice of `cairn recover status`."
         ),
         HolderKind::Shared => format!(
-            "Copies, forks or history share much of the {size} that is stored, so a deletion may free less than the sizes that \
+            "Much of the {size} that is stored is compressed, or shared by copies, forks or history, so a deletion may free less than the sizes that \
              `cairn du` shows. Data is freed when nothing refers to it any more."
         ),
         HolderKind::OtherFiles => format!(

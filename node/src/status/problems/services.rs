@@ -56,7 +56,7 @@ fn of_protections(status: &ClusterStatus) -> Vec<Problem> {
     // The backup on the drives fails whenever they refuse new data, which has a problem of its own.
     let drive_backup = Subject::from(BackupTarget::Drives.to_string().as_str());
     let is_effect = |it: &Problem| it.is(ProblemKind::BackupBehind) && it.subject.as_ref() == Some(&drive_backup);
-    problems.retain(|problem| !(status.capacity.is_full() && is_effect(problem)));
+    problems.retain(|problem| !(status.capacity.refuses_data() && is_effect(problem)));
     problems
 }
 
