@@ -18,6 +18,14 @@ use crate::reply::Reply;
 use crate::ui::{self, Command, Field, Form, Tone, fields_when};
 use crate::url::url;
 
+fn badge(is_protected: bool, is_partial: bool) -> Markup {
+    match (is_protected, is_partial) {
+        (true, _) => ui::badge(Tone::Good, "Protected"),
+        (false, true) => ui::badge(Tone::Info, "Partly"),
+        (false, false) => ui::badge(Tone::Warning, "Not protected"),
+    }
+}
+
 pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
     let verdict = status.verdict();
     let external = status.backups.iter().find(|backup| backup.location.is_some());
@@ -44,11 +52,6 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
     let stored = &status.stored;
     let window =
         external.filter(|it| !backup::needs_action(it)).and_then(|it| it.window_seconds).filter(|seconds| *seconds > 0);
-    let badge = |is_protected: bool, is_partial: bool| match (is_protected, is_partial) {
-        (true, _) => ui::badge(Tone::Good, "Protected"),
-        (false, true) => ui::badge(Tone::Info, "Partly"),
-        (false, false) => ui::badge(Tone::Warning, "Not protected"),
-    };
     let tone = if verdict.level == SafetyLevel::Safe { Tone::Good } else { Tone::Warning };
     let rows = html! {
         tr {
