@@ -94,7 +94,7 @@ fn largest_in_ledgers(rows: &impl RowSource) -> Result<SpaceHolder, RowError> {
         consider(HolderKind::Uploads, &bucket, BucketUploadsRow::get(rows, &id)?.unwrap_or_default().bytes, 0);
         if let Some(history) = history.filter(|history| history.settings.is_some()) {
             let guaranteed = history.configured().map_or(0, |settings| settings.guaranteed);
-            consider(history_kind(&history), &bucket, history.past_bytes, guaranteed.into());
+            consider(history_kind(&history), &bucket, history.past_bytes, guaranteed);
         }
     }
     for (id, deleted) in DeletedBucketRow::all(rows)? {
