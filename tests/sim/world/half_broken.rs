@@ -496,7 +496,10 @@ fn verdict_warns_at_once_of_another_bad_block_in_a_damaged_chunk() {
             assert_eq!(status(client).await.verdict().level, SafetyLevel::AtRisk);
             machine.damage_object(2, 7, false);
             assert_ne!(client.send("GET", &format!("/{BUCKET}/{key}"), "", Bytes::new()).await.0, 200);
-            assert_eq!(sentence(&status(client).await), "Some of your data may be unreadable");
+            assert_eq!(
+                sentence(&status(client).await),
+                "Some of your data may be unreadable; a background job is paused"
+            );
             for _ in 0..300 {
                 assert!(status(client).await.verdict().level >= SafetyLevel::MayBeUnreadable);
                 sleep(Duration::from_millis(100)).await;

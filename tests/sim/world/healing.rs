@@ -175,7 +175,8 @@ fn dead_drive_is_rebuilt_after_the_grace_period_and_can_still_be_replaced() {
             sleep(GRACE - Duration::from_secs(5)).await;
             assert_eq!(state(&status(client).await, 3), Some(Active));
             let healed = until_healed(client, 7).await;
-            assert!(healed.advice.iter().any(|line| line.starts_with("/disk-3 is lost")), "{:?}", healed.advice);
+            let problems = healed.problems();
+            assert!(problems.iter().any(|it| it.message.starts_with("/disk-3 is lost")), "{problems:?}");
         });
         // Fail two more disks. The data, the log and the runs survive three dead disks only if the first loss was healed.
         [1, 2].into_iter().for_each(|number| machine.disks.fail(&disk(number)));
