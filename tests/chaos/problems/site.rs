@@ -237,7 +237,7 @@ impl Site {
         if is_urgent {
             self.until("the alert arrives", |site| site.has_alerted().then_some(()));
         }
-        // Without a quorum, there are no metrics about the cluster, and nobody can log in.
+        // Without a quorum, there are no metrics about the cluster, and logins fail.
         let metric = format!("cairn_problems{{name=\"{name}\",severity=\"{}\"}}", problem.severity);
         self.until("the metrics have the problem", |site| {
             let metrics = site.metrics();

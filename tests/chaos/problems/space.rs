@@ -39,9 +39,9 @@ pub fn drive_nearly_full(site: &mut Site) {
 }
 
 /// The wall clock of the machine `one`.
-struct Calendar(File);
+struct ShiftedClock(File);
 
-impl Calendar {
+impl ShiftedClock {
     fn install(site: &mut Site) -> Self {
         site.run("mkdir /srv/clock");
         let dir = site.testbed.path("one", "/srv/clock");
@@ -72,7 +72,7 @@ fn healthy_server_shows_no_problem_for_a_month() {
     }
     in_mount_namespace("problems::space::healthy_server_shows_no_problem_for_a_month", |home| {
         let site = &mut Site::new(home, ProblemKind::DriveFillingUp);
-        let calendar = Calendar::install(site);
+        let clock = ShiftedClock::install(site);
         site.mount("/srv/disk", 800);
         site.server("/srv/disk/cairn");
         for day in 0..30 {
@@ -80,7 +80,7 @@ fn healthy_server_shows_no_problem_for_a_month() {
             for number in 0..if day == 10 { 16 } else { 0 } {
                 site.try_put(&format!("burst-{number}"), 16 * MIB, &[]).ok();
             }
-            calendar.next_day(site);
+            clock.next_day(site);
             site.assert_quiet();
         }
     });
@@ -88,13 +88,13 @@ fn healthy_server_shows_no_problem_for_a_month() {
 
 /// Another program writes 50 MiB a day.
 pub fn drive_filling_up(site: &mut Site) {
-    let calendar = Calendar::install(site);
+    let clock = ShiftedClock::install(site);
     site.mount("/srv/disk", 800);
     site.server("/srv/disk/cairn");
     for _ in 0..3 {
         site.assert_quiet();
         site.run("head -c 50M /dev/zero >>/srv/disk/other");
-        calendar.next_day(site);
+        clock.next_day(site);
     }
     site.see();
     assert!(site.follow("cairn du").to_lowercase().contains("other"));
