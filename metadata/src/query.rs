@@ -40,7 +40,7 @@ pub use buckets::{bucket_by_name, bucket_label, buckets};
 pub use changes::{ChangesError, ChangesPage, ChangesRequest, changes};
 pub use consumers::{
     ConsumerId, Lag, Pending, ReplicationStatus, Rollback, consumers, failures, lag, needs_comparison, pending,
-    predates_rollback, replication_status, targets,
+    predates_rollback, replication_status, targets, term_of_gap,
 };
 pub use deleted::{DeletedEntry, deleted_objects};
 pub use diff::{DiffEntry, DiffPage, DiffRequest, DiffStart, diff};

@@ -331,6 +331,8 @@ impl Describer<'_> {
             Received::Setting(operation) => self.describe(operation)?,
             Received::RevokeSessions(id, _) => self.revoked_sessions(*id),
             Received::Bucket(settings) => bucket::created(&settings.name, &settings.owner, settings.lock, None),
+            Received::Permissions(id, _) => self.of_bucket(*id, "replaced the access settings".into()),
+            Received::MissedEvents(_) => return None,
             Received::Round(round) => match &round.step {
                 RoundStep::Finish(.., Some(_)) => self.of_bucket(round.bucket, "replaced the settings".into()),
                 RoundStep::Delete => self.of_bucket(round.bucket, "deleted the bucket".into()),

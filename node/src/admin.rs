@@ -182,6 +182,10 @@ impl AdminApi for Admin {
         is_match.then(|| self.standby.admits(&head.headers))
     }
 
+    fn is_superseded(&self) -> bool {
+        self.standby.is_superseded()
+    }
+
     async fn call_from_site(&self, message: Bytes) -> Result<Bytes, http::StatusCode> {
         self.standby.serve(message).await.map_err(|error| {
             tracing::debug!(%error, "cannot respond to the other site");

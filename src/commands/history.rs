@@ -275,9 +275,15 @@ async fn undelete(UndeleteArgs { bucket, id, name, connection }: UndeleteArgs) -
     if let Some(bucket) = bucket {
         let history = client.call(endpoints::UNDELETE_BUCKET, &UndeleteRequest { bucket, id, name }).await?;
         let (name, state) = (&history.bucket, render(&history));
+        // A bucket that has history only because the site is paired has no change feed.
+        let search = match history.settings {
+            Some(_) => format!("To find a time before its objects were deleted: `cairn bucket changes {name}`\n"),
+            None => String::new(),
+        };
         let text = format!(
-            "Bucket {name} is back, empty and private.\n{state}To find a time before its objects were deleted: `cairn bucket changes {name}`\n\
-             To refill it: `cairn bucket rewind {name} --to TIME` (TIME is the one that you choose)\n"
+            "Bucket {name} is back, empty and private.\n{state}{search}\
+             To refill it: `cairn bucket rewind {name} --to TIME` (TIME is the one that you choose)\n\
+             If it was versioned, only a fork restores all versions with their ids: `cairn bucket fork {name} NEW --at TIME` (NEW is a new name, and TIME is as above)\n"
         );
         return output::print(connection.json, &history, text);
     }
@@ -322,6 +328,9 @@ async fn purge(PurgeArgs { bucket, key, prefix, id, yes, connection, .. }: Purge
         0 => "Nothing was purged: no such key has a past.".to_owned(),
         keys => format!("Purged the past of {}.", counted(keys, "key")),
     };
-    let text = format!("{text}\nObjects that still exist, and forks, are not affected.\n");
+    let mut text = format!("{text}\nObjects that still exist, and forks, are not affected.\n");
+    if total.is_paired {
+        text += "The other site of the pair has its own history. Repeat the command there, with its site key.\n";
+    }
     output::print(connection.json, &total, text)
 }

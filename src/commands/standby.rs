@@ -1,16 +1,18 @@
 //! `cairn standby`: a second site that follows this one, and takes over.
 
 use std::fmt::Write as _;
+use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use cairn_admin_api::api::standby::{
-    AllowRequest, FollowRequest, PairingResult, PromoteRequest, RemoveStandbyRequest, StandbySettings, StandbyStatus,
+    AllowRequest, FollowRequest, PairingResult, PromoteRequest, RemoveStandbyRequest, RolledBackSite, StandbySettings,
+    StandbyStatus,
 };
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::duration::elapsed;
-use cairn_admin_api::format::standby::{advice, remedy, summary};
+use cairn_admin_api::format::standby::{advice, old_permissions, remedy, summary};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
@@ -19,10 +21,10 @@ use cairn_node::config::credentials::Credentials;
 use clap::{Args, Subcommand};
 
 use super::pasteable::with_connection;
-use super::target::secret;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Text, confirm};
 
+const TOKEN_BYTES_MAX: u64 = 16 << 10;
 const SITE_KEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Subcommand)]
@@ -42,9 +44,9 @@ pub enum StandbyCommand {
     ///
     /// A fenced site first lists the buckets with writes that the primary never received, and keeps each in a snapshot. Its users and
     /// settings are replaced, so the command exports them to a file in the current directory.
-    #[command(after_help = "Examples:\n  cairn standby follow TOKEN --keep 7d\n  cairn standby follow")]
+    #[command(after_help = "Examples:\n  cairn standby follow - --keep 7d\n  cairn standby follow")]
     Follow {
-        /// The token from `cairn standby allow`, or - to read it from standard input
+        /// The token from `cairn standby allow`, or - to read it from standard input, which keeps it out of the shell's history
         token: Option<String>,
         /// The S3 endpoint of the primary [default: the one in the token]
         #[arg(long, requires = "token")]
@@ -163,6 +165,9 @@ pub async fn run(command: StandbyCommand) -> anyhow::Result<()> {
 async fn confirm_forced_promotion(client: &Client, yes: bool) -> anyhow::Result<()> {
     let status = client.call(endpoints::GET_STANDBY, &Empty {}).await?;
     eprintln!("Before the promotion:\n{}", render(&status));
+    if status.permissions_age_seconds > 0 {
+        eprintln!("Note that {}. Repeat those revocations here.", old_permissions(&status));
+    }
     eprintln!(
         "Lifecycle rules will delete nothing until you have checked them and run `cairn jobs resume expiration`."
     );
@@ -193,7 +198,7 @@ fn render(status: &StandbyStatus) -> String {
         text.field("Incomplete", format!("{} (the first copy has not finished)", status.incomplete.join(", ")));
     }
     text.list(advice(status));
-    text.list(remedy(status.role));
+    text.list(remedy(status));
     text.into()
 }
 
@@ -233,24 +238,45 @@ async fn allow(url: String, own_url: Option<String>, site: SiteArgs) -> anyhow::
     let own_url = own_url.unwrap_or_else(|| client.targets()[0].endpoint.clone());
     anyhow::ensure!(url != own_url, "{url} is this site; give the URL of the standby");
     let mut text = format!(
-        "Run this at {url}, which will connect to {own_url}. Until it is used, the token gives access to all data.\n"
+        "Within an hour, run `cairn standby follow -` at {url}, which will connect to {own_url}.\n\
+         Paste this token when it asks. Until it is used, the token gives access to all data.\n"
     );
     let result = client.call(endpoints::ALLOW_STANDBY, &AllowRequest { url, own_url, ca_pem, keep_seconds }).await?;
     wait_for_site_key(&site.connection, |id| id == result.site_access_key).await;
-    write!(text, "\n  cairn standby follow {}\n{}", result.token.as_deref().unwrap_or_default(), describe(&result)?)?;
+    write!(text, "\n  {}\n{}", result.token.as_deref().unwrap_or_default(), describe(&result)?)?;
     output::print(site.connection.json, &result, text)
+}
+
+fn read_token() -> anyhow::Result<String> {
+    if std::io::stdin().is_terminal() {
+        eprint!("Token: ");
+    }
+    let mut line = String::new();
+    std::io::stdin().lock().take(TOKEN_BYTES_MAX).read_line(&mut line).context("cannot read the token")?;
+    Ok(line)
 }
 
 async fn follow(token: Option<String>, url: Option<String>, yes: bool, site: SiteArgs) -> anyhow::Result<()> {
     let client = site.connection.client()?;
     let StandbySettings { url, ca_pem, keep_seconds, .. } = site.settings(url)?;
-    let token = token.map(|token| if token == "-" { secret(token.into()) } else { Ok(token) }).transpose()?;
+    let token = if token.as_deref() == Some("-") { Some(read_token()?) } else { token };
     let request = FollowRequest { token, url, ca_pem, keep_seconds, dry_run: false };
     if request.token.is_none() {
         let plan = client.call(endpoints::FOLLOW_PRIMARY, &FollowRequest { dry_run: true, ..request.clone() }).await?;
         for (bucket, keys) in &plan.unsent {
             eprintln!("Bucket {bucket} may have unsent changes. A snapshot will keep them.");
             keys.iter().for_each(|key| eprintln!("  {}", output::escape(key)));
+            if keys.is_empty() {
+                eprintln!(
+                    "  The changed keys are not known. Compare the listings of the snapshot and the bucket afterwards."
+                );
+            } else if plan.partly_listed.contains(bucket) {
+                eprintln!("  Keys that are not listed here may have changed too.");
+            }
+        }
+        let status = client.call(endpoints::GET_STANDBY, &Empty {}).await?;
+        if status.rolled_back == Some(RolledBackSite::Other) {
+            eprintln!("WARNING: {}. {}", summary(&status), remedy(&status).unwrap_or_default());
         }
         eprintln!(
             "Unsent changes to users, keys and settings are discarded. Repeat them at the primary, especially revocations."

@@ -18,7 +18,15 @@ fn standby_page_matches_real_output() {
         testbed.start(machine);
     }
     testbed.run_until_ok("one", "cairn bucket add photos");
-    page::run(&mut testbed, include_str!("../../docs/how-to/standby.md"));
+    // Type the token, as the guide says.
+    let guide = include_str!("../../docs/how-to/standby.md");
+    page::run(
+        &mut testbed,
+        &guide.replace(
+            "$ cairn standby follow -\nToken: cairn-standby-..",
+            "$ echo cairn-standby-.. | cairn standby follow -",
+        ),
+    );
     testbed.run_ok("two", "cairn bucket show photos");
     // Only the site key can do this at a standby.
     testbed.run_ok("two", "mkdir /srv/d && cairn drive add /srv/d");
@@ -34,6 +42,19 @@ fn standby_page_matches_real_output() {
     assert_recorded(&second, "POST standby/settings", "set the history that a standby keeps to 3d");
     assert_recorded(&first, "POST standby/remove", "ended the pairing");
     assert!(first.contains("which has presented the token"), "{first}");
+}
+
+#[test]
+fn clients_do_not_notice_switches_and_slow_links_delay_no_revocation() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    if Command::new("haproxy").arg("-v").output().is_err() {
+        return cairn_harness::skip("it needs the Debian package haproxy");
+    }
+    let Some(clients) = Clients::get(Path::new(env!("CARGO_TARGET_TMPDIR"))) else { return };
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/durability/standby_links.py");
+    assert!(clients.python().args(["-B", script, CAIRN]).status().unwrap().success());
 }
 
 #[test]

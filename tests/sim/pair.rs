@@ -1,6 +1,7 @@
 //! A primary and a standby with different numbers of drives, under crashes, partitions, rollbacks and changes of roles
 //! (invariants 37 and 38).
 
+mod ordinary_days;
 mod scenarios;
 pub mod site;
 
@@ -12,6 +13,9 @@ use bytes::Bytes;
 use cairn_admin_api::api::standby::{StandbyRole, UnsentSnapshot};
 use cairn_harness::seed;
 use cairn_node::config::credentials::Credentials;
+use cairn_state_machine::operation::IdentityChange;
+use cairn_state_machine::rows::identity::{Entity, EntityRow};
+use cairn_state_machine::{Operation, Row};
 use cairn_test_support::faulty_fs::FaultyFs;
 use serde_json::json;
 use tokio::time::sleep;
@@ -26,6 +30,10 @@ use rand::prelude::*;
 const BUCKETS: [&str; 3] = ["first", "second", "locked"];
 const KEYS: [&str; 4] = ["a", "b", "customer", "master"];
 const STEPS: usize = 300;
+
+/// Once faults have stopped and the roles have settled for `SETTLING`, the lag must be below this, without an operator.
+const LAG_SECONDS_MAX: u64 = 5;
+const SETTLING: Duration = Duration::from_secs(60);
 const COMPLIANCE: [(&str, &str); 2] =
     [("x-amz-object-lock-mode", "COMPLIANCE"), ("x-amz-object-lock-retain-until-date", "2099-01-01T00:00:00Z")];
 
@@ -68,6 +76,25 @@ impl Pair {
 
     fn cut(&self, is_cut: bool) {
         self.sites.iter().for_each(|site| site.incoming.0.lock().is_cut = is_cut);
+    }
+
+    /// Exchanges the names of two users, while other users hold the names that the standby once used to free them.
+    async fn swap_users(&self, at: usize) {
+        let (client, log) = (self.client(at), self.sites[at].log());
+        let mut users = Vec::new();
+        for name in ["left", "right"] {
+            drop(admin(&client, "identities", json!({ "kind": "user", "name": name })).await);
+            let rows = EntityRow::all(&log.read_stale()).unwrap();
+            let Some((id, row)) = rows.into_iter().find(|(_, row)| row.entity.name == name) else { return };
+            drop(admin(&client, "identities", json!({ "kind": "user", "name": format!("deleted-{id}") })).await);
+            users.push((id, row.entity));
+        }
+        let rename = |user: usize, name: &str| {
+            let (id, entity) = users[user].clone();
+            IdentityChange::Update(id, Box::new(Entity { name: name.into(), ..entity }))
+        };
+        let changes = vec![rename(0, "between"), rename(1, "left"), rename(0, "right")];
+        log.propose(vec![Operation::Identity(changes)]).await.unwrap();
     }
 
     async fn assert_equal(&self, standby: usize) {
@@ -181,13 +208,18 @@ impl Driver<'_> {
                 )
                 .await,
             ),
+            63..65 => self.pair.swap_users(at).await,
             _ => {
+                let short_lock = self.pair.sites[at].lock_for(2);
                 let mut headers = match key {
                     "customer" => CUSTOMER_KEY.to_vec(),
                     "master" => vec![("x-amz-server-side-encryption", "aws:kms")],
                     _ => Vec::new(),
                 };
                 headers.extend(COMPLIANCE.into_iter().filter(|_| bucket == "locked" && number % 3 == 0));
+                if bucket == "locked" && number % 3 == 1 {
+                    headers.extend(short_lock.iter().map(|(name, value)| (*name, value.as_str())));
+                }
                 let body =
                     seed::bytes(&mut self.rng, if number < 30 { 1_200_000 } else { [0, 9, 700, 70_000][number % 4] });
                 self.send(to, format!("PUT /{bucket}/{key}"), &headers, body).await;
@@ -231,6 +263,7 @@ impl Driver<'_> {
                 self.records[at].clone(),
             ));
         }
+        sleep(Duration::from_secs(self.rng.random_range(0..30))).await;
         site.start().await;
         self.note(format!("{at}: restarted; copy of {:?}", self.image.as_ref().map(|image| image.0)));
     }
@@ -245,6 +278,7 @@ impl Driver<'_> {
                 (link.is_cut, link.delay) =
                     (self.rng.random_ratio(1, 4), Duration::from_millis(self.rng.random_range(0..300)));
                 link.faulty = self.rng.random_ratio(1, 3).then(|| self.rng.random_range(2..9));
+                link.silent = if self.rng.random_ratio(1, 10) { self.rng.random_range(1..4) } else { 0 };
             }
             (_, 8) => {
                 drop(admin(&self.pair.sites[at].own(), "standby/settings", json!({ "keep_seconds": 0 })).await.unwrap())
@@ -265,9 +299,12 @@ impl Driver<'_> {
 
     async fn finish(&mut self) {
         self.pair.cut(false);
-        self.pair.sites.iter().for_each(|site| site.incoming.0.lock().faulty = None);
+        for site in &self.pair.sites {
+            let mut link = site.incoming.0.lock();
+            (link.faulty, link.silent) = (None, 0);
+        }
         let standby = loop {
-            sleep(Duration::from_secs(35)).await;
+            sleep(SETTLING).await;
             self.observe(0, &[]).await;
             self.observe(1, &[]).await;
             let roles = [self.pair.sites[0].status().await.role, self.pair.sites[1].status().await.role];
@@ -278,6 +315,11 @@ impl Driver<'_> {
                 Some(at) => self.follow(1 - at).await,
             }
         };
+        let status = self.pair.sites[standby].status().await;
+        assert!(
+            status.lag_seconds < LAG_SECONDS_MAX && status.problem.is_none(),
+            "the standby makes no progress: {status:?}"
+        );
         self.pair.assert_equal(standby).await;
         for (site, record) in self.pair.sites.iter().zip(&mut self.records) {
             for UnsentSnapshot { bucket, alias, .. } in site.status().await.unsent {

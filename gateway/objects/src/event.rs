@@ -50,21 +50,27 @@ impl EventFormat {
             Some("") => "Anonymous",
             author => author.unwrap_or("cairn"),
         };
-        self.record(name, (change.time.displayed(), author), rule, &object, position)
+        self.record(name, (change.time.displayed(), author), rule, &object, &sequencer(change.term, position))
     }
 
     /// Reports that events up to `position` were lost.
-    pub fn gap(&self, position: VersionId, time: WallTime) -> String {
-        self.record("cairn:Gap", (time, "cairn"), "", r#""key":"""#, position)
+    pub fn gap(&self, term: Option<u64>, position: VersionId, time: WallTime) -> String {
+        self.record("cairn:Gap", (time, "cairn"), "", r#""key":"""#, &sequencer(term, position))
     }
 
     /// Formats one event. The client's address and the request ids are placeholders: Cairn does not record them, but parsers
     /// require them.
-    fn record(&self, name: &str, (time, author): (WallTime, &str), rule: &str, object: &str, at: VersionId) -> String {
+    fn record(
+        &self,
+        name: &str,
+        (time, author): (WallTime, &str),
+        rule: &str,
+        object: &str,
+        sequencer: &str,
+    ) -> String {
         let format = format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
         let time = OffsetDateTime::from(time.to_system()).format(format).expect("the year has four digits");
         let (Self { region, bucket, .. }, author, rule) = (self, json!(author), json!(rule));
-        let sequencer = at.to_string().to_uppercase();
         format!(
             "{{\"eventVersion\":\"2.1\",\"eventSource\":\"aws:s3\",\"awsRegion\":{region},\"eventTime\":\"{time}\",\
              \"eventName\":\"{name}\",\"userIdentity\":{{\"principalId\":{author}}},\
@@ -74,6 +80,11 @@ impl EventFormat {
              \"object\":{{{object},\"sequencer\":\"{sequencer}\"}}}}}}"
         )
     }
+}
+
+/// The term comes first, because log positions differ between the sites of a pair. A log index has at most 48 bits.
+fn sequencer(term: Option<u64>, position: VersionId) -> String {
+    format!("{:04X}{:012X}{:04X}", term.unwrap_or(0).min(0xFFFF), position.index.0, position.ordinal)
 }
 
 /// Encodes a key as a form value, except for its slashes.

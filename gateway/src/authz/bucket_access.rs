@@ -43,6 +43,7 @@ pub struct AccessConfig {
     /// The Object Ownership setting. ACLs are enabled if there is none.
     pub ownership: Option<Ownership>,
     logged: Option<Arc<LoggedBucket>>,
+    is_owner_only: bool,
     bytes: usize,
 }
 
@@ -125,8 +126,19 @@ impl AccessConfig {
         let account = row.owner.parse().map_err(corrupt)?;
         let (arn, owner, block) =
             (format!("{S3_ARN_PREFIX}{}", row.name), row.owner.clone(), PublicAccessBlock::default());
-        let mut config =
-            Self { arn, owner, account, acl: None, policy: None, block, ownership: None, logged: None, bytes: 512 };
+        let is_owner_only = row.is_owner_only.is_some();
+        let mut config = Self {
+            arn,
+            owner,
+            account,
+            acl: None,
+            policy: None,
+            block,
+            ownership: None,
+            logged: None,
+            is_owner_only,
+            bytes: 512,
+        };
         for kind in ConfigKind::ACCESS {
             match BucketConfigRow::get(view, &(id, kind))?.map(|row| row.config) {
                 Some(BucketConfig::Acl(acl)) => {
@@ -451,6 +463,11 @@ impl BucketAccess {
     ) -> Result<Verdict, GatewayError> {
         let (principal, action) = (request_context.principal, requirement.action_for(subject));
         let is_owner = principal.account() == Some(self.account);
+        if self.is_owner_only && !principal.is_root() && !(is_owner && principal.kind() == PrincipalKind::Account) {
+            let rule =
+                "the bucket's access settings have changed at the other site, so it serves only its owner for now";
+            return Ok(Verdict { allowed: false, reason: Reason::Rule(rule) });
+        }
         let (account, public) = match requirement.grant {
             RequiredGrant::Account | RequiredGrant::Owner => (is_owner, false),
             // A WRITE grant can add a delete marker, but it cannot destroy a version.

@@ -66,6 +66,11 @@ pub trait AdminApi: Send + Sync + 'static {
         None
     }
 
+    /// Whether this primary has learned that the other site has replaced it, but has not been able to record that.
+    fn is_superseded(&self) -> bool {
+        false
+    }
+
     /// Serves a request from the other site of a pair. The response holds its own memory reservation.
     async fn call_from_site(&self, _message: Bytes) -> Result<Bytes, StatusCode> {
         Err(StatusCode::FORBIDDEN)

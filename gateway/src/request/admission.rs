@@ -1,10 +1,11 @@
 //! Admission of an S3 request, before its body is read: authentication, validation, authorization and rate limits, in this order.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_iam::PrincipalKind;
-use cairn_metadata::Client;
 use cairn_objects::{ObjectError, transfer};
+use cairn_state_machine::Rejection;
 use cairn_state_machine::rows::standby::Site;
 use http::{HeaderMap, Method, Uri};
 use s3s::access::{S3Access, S3AccessContext};
@@ -45,13 +46,24 @@ fn reject_response_overrides(uri: &Uri) -> S3Result<()> {
     Ok(())
 }
 
+/// How long a write waits for its error during a planned switch. With this, three attempts outlast the health checks of a load
+/// balancer, however short the client's own pauses are.
+const SWITCH_DELAY: Duration = Duration::from_secs(3);
+
 /// Fails if this site does not accept writes. The state machine checks that too, but failing early saves the client from sending
 /// its body.
-async fn require_primary(client: &Client) -> Result<(), GatewayError> {
+async fn require_primary(Authorizer { client, clock, .. }: &Authorizer) -> Result<(), GatewayError> {
     if Site::write_refusal(&client.read_stale())?.is_none() {
         return Ok(());
     }
-    Site::write_refusal(&client.read().await?)?.map_or(Ok(()), |refusal| Err(refusal.into()))
+    let view = client.read().await?;
+    let Some(refusal) = Site::write_refusal(&view)? else { return Ok(()) };
+    if !Site::read(&view)?.is_some_and(|site| site.is_switching(clock.wall())) {
+        return Err(refusal.into());
+    }
+    drop(view);
+    tokio::time::sleep(SWITCH_DELAY).await;
+    Err(Rejection::SwitchingSites.into())
 }
 
 impl Admission {
@@ -83,7 +95,7 @@ impl Admission {
             return Err(GatewayError::from(ObjectError::NeedsOperator(read_only.to_string())).into());
         }
         if !matches!(*method, Method::GET | Method::HEAD) {
-            require_primary(&self.authorizer.client).await?;
+            require_primary(&self.authorizer).await?;
         }
         self.rate_limits.admit(spec.name, &mut admitted, monitor).await?;
         if let Some(monitor) = monitor.filter(|_| matches!(spec.body, BodyKind::Object | BodyKind::Part)) {

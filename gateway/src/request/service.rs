@@ -18,10 +18,10 @@ use cairn_metadata::Client;
 use cairn_objects::budget::OutOfMemory;
 use cairn_objects::transfer::{self, Transfer};
 use cairn_state_machine::rows::cors::CorsRule;
-use cairn_state_machine::rows::standby::Site;
+use cairn_state_machine::rows::standby::{Pairing, Site};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::{HeaderValue, Method, Request, header, request};
+use http::{HeaderValue, Method, Request, StatusCode, header, request};
 use hyper::body::Incoming;
 use ipnet::IpNet;
 use s3s::service::S3Service;
@@ -315,7 +315,10 @@ impl Service {
             tracing::error!(operation = monitor.operation().unwrap_or_default(), "a request handler panicked");
             response::finish(response::from_error(s3_error!(InternalError)), context)
         });
-        if !monitor.has_ended() || self.shutdown.is_draining() {
+        if !monitor.has_ended()
+            || self.shutdown.is_draining()
+            || self.is_for_other_site(&summary.method, http_response.status())
+        {
             // The connection cannot be reused if the body is unread or the gateway is shutting down. Without this
             // header, the client would send its next request on a closing connection.
             http_response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -444,10 +447,29 @@ impl Service {
             if check != HealthCheck::Primary {
                 return Ok(());
             }
-            let refusal = Site::write_refusal(&self.client.read_stale()).map_err(|error| error.to_string())?;
-            refusal.map_or(Ok(()), |_| Err("this site is not the primary".to_owned()))
+            self.check_primary()
         };
         Some(Box::pin(check.respond(ready)).await)
+    }
+
+    fn check_primary(&self) -> Result<(), String> {
+        let Some(site) = Site::read(&self.client.read_stale()).map_err(|error| error.to_string())? else {
+            return Ok(());
+        };
+        if !site.is_primary() || self.diagnostics.api.is_superseded() {
+            Err("this site is not the primary".to_owned())
+        } else if site.pairing == Pairing::Paired && self.client.read_only().is_some() {
+            Err("this site cannot write its log, so the other site may have replaced it".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether a response may refuse a write that the other site would accept. On a new connection, the client can get there.
+    fn is_for_other_site(&self, method: &Method, status: StatusCode) -> bool {
+        matches!(status, StatusCode::FORBIDDEN | StatusCode::SERVICE_UNAVAILABLE)
+            && !matches!(*method, Method::GET | Method::HEAD)
+            && self.check_primary().is_err()
     }
 
     /// Like [`Self::ready`], but records that a load balancer is polling.

@@ -45,6 +45,7 @@ pub enum HttpError {
 pub struct HttpClient {
     client: Client<HttpsConnector<HttpConnector<Reach>>, Full<Bytes>>,
     reach: Reach,
+    silence_max: Option<Duration>,
 }
 
 impl HttpClient {
@@ -64,7 +65,20 @@ impl HttpClient {
             .pool_max_idle_per_host(IDLE_CONNECTIONS_PER_HOST_MAX)
             .http1_max_headers(HEADERS_MAX)
             .build(connector.wrap_connector(tcp));
-        Self { client, reach }
+        Self { client, reach, silence_max: None }
+    }
+
+    /// Also ends an exchange when nothing has arrived for this long. A firewall can drop a connection without a reset.
+    #[must_use]
+    pub fn with_silence_max(self, silence_max: Duration) -> Self {
+        Self { silence_max: Some(silence_max), ..self }
+    }
+
+    async fn unless_silent<T>(&self, arrival: impl Future<Output = T>) -> Result<T, HttpError> {
+        match self.silence_max {
+            Some(limit) => tokio::time::timeout(limit, arrival).await.map_err(|_| HttpError::Timeout(limit)),
+            None => Ok(arrival.await),
+        }
     }
 
     /// Sends a request and reads the whole response, whatever its status. Redirects are not followed.
@@ -78,12 +92,12 @@ impl HttpClient {
             return Err(HttpError::Transport(NOT_PUBLIC.to_owned()));
         }
         let exchange = async {
-            let response = self.client.request(request.map(Full::new)).await.map_err(|error| transport(&error))?;
-            let (head, mut body) = response.into_parts();
+            let response = self.unless_silent(self.client.request(request.map(Full::new))).await?;
+            let (head, mut body) = response.map_err(|error| transport(&error))?.into_parts();
             // Copy the data out of each frame instead of collecting the frames, because even a tiny frame keeps a whole read
             // buffer alive.
             let mut bytes = Vec::new();
-            while let Some(frame) = body.frame().await {
+            while let Some(frame) = self.unless_silent(body.frame()).await? {
                 let Ok(data) = frame.map_err(|error| transport(&error))?.into_data() else { continue };
                 if data.len() > bytes_max - bytes.len() {
                     return Err(HttpError::TooLarge(bytes_max));
@@ -119,6 +133,14 @@ mod tests {
 
     /// Sends a request to a server that writes `response` and keeps the connection open.
     async fn exchange(response: &'static str, timeout: Duration) -> Result<Response<Bytes>, HttpError> {
+        exchange_with(HttpClient::with_tls(Trust::plaintext(), Reach::Any), response, timeout).await
+    }
+
+    async fn exchange_with(
+        client: HttpClient,
+        response: &'static str,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, HttpError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let request = Request::get(format!("http://{}/", listener.local_addr().unwrap())).body(Bytes::new()).unwrap();
         tokio::spawn(async move {
@@ -127,7 +149,7 @@ mod tests {
             stream.write_all(response.as_bytes()).await.unwrap();
             std::future::pending::<()>().await;
         });
-        HttpClient::with_tls(Trust::plaintext(), Reach::Any).send(request, timeout, 4).await
+        client.send(request, timeout, 4).await
     }
 
     #[tokio::test]
@@ -148,6 +170,16 @@ mod tests {
         let timeout = Duration::from_millis(50);
         let response = exchange("HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nbo", timeout).await;
         assert_eq!(response.unwrap_err(), HttpError::Timeout(timeout));
+    }
+
+    #[tokio::test]
+    async fn silence_ends_an_exchange_before_its_timeout() {
+        let limit = Duration::from_millis(50);
+        for response in ["", "HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nbo"] {
+            let client = HttpClient::with_tls(Trust::plaintext(), Reach::Any).with_silence_max(limit);
+            let result = exchange_with(client, response, Duration::from_secs(60)).await;
+            assert_eq!(result.unwrap_err(), HttpError::Timeout(limit));
+        }
     }
 
     #[test]

@@ -1,14 +1,17 @@
 //! Targets and consumers: what a consumer has yet to deliver, how far it lags, and the replication status of a version.
 
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
+use cairn_state_machine::batch::RELEASE_0_4_VERSION;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
 use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::{Comparison, ConsumerRow, DifferenceKind, FailureRow};
 use cairn_state_machine::rows::history::{HistoryRow, bucket_prefix};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::standby::Site;
 use cairn_state_machine::rows::target::TargetRow;
 use cairn_state_machine::{Row, RowError, RowSource, Table};
 
@@ -65,24 +68,46 @@ pub fn pending<S: RowSource + ?Sized>(
     if after >= closed {
         return Ok(Pending::Idle);
     }
-    if let Some(start) = HistoryRow::get(rows, &bucket)?.map(|it| it.feed_start()).filter(|start| after < *start) {
+    let history = HistoryRow::get(rows, &bucket)?;
+    if let Some(start) = history.as_ref().map(|it| it.feed_start()).filter(|start| after < *start) {
         return Ok(Pending::Gap { next: start.min(closed) });
     }
-    // Report a disaster recovery as a gap, because the target may have received events for changes that were lost. A consumer
-    // that replicates handles this with `Rollback` instead.
-    let recovery = RecoveryRow::get(rows, &())?.filter(|_| !consumer.is_replication());
-    let recovery = recovery.map(|it| end_of(it.generation)).filter(|start| after < *start && *start < closed);
+    // Report a disaster recovery as a gap, because the target may have received events for changes that were lost. After a change
+    // of sites, it may also lack events. A consumer that replicates handles a recovery with `Rollback` instead.
+    let mut gap = None;
+    if !consumer.is_replication() {
+        let recovery = RecoveryRow::get(rows, &())?.map(|it| it.generation);
+        let failover = Site::read(rows)?.and_then(|site| site.forced);
+        let switch = history.and_then(|history| history.tracking?.missed_events);
+        let gaps = [recovery, failover, switch].into_iter().flatten().map(end_of);
+        gap = gaps.filter(|start| after < *start && *start < closed).min();
+    }
     let (mut cursor, mut changes) = (ChangeCursor::after(rows, bucket, after), Vec::new());
     while changes.len() < limit.max(1)
-        && let Some(change) = cursor.advance()?.filter(|(position, _)| *position < recovery.unwrap_or(closed))
+        && let Some(change) = cursor.advance()?.filter(|(position, _)| *position < gap.unwrap_or(closed))
     {
         changes.push(change);
     }
-    Ok(match (changes.last(), recovery, consumer.closed) {
+    Ok(match (changes.last(), gap, consumer.closed) {
         (Some(&(next, _)), ..) | (None, None, Some(next)) => Pending::Changes { changes, next },
         (None, Some(next), _) => Pending::Gap { next },
         (None, None, None) => Pending::Idle,
     })
+}
+
+/// The term with which the event for a gap that ends at `position` sorts before the bucket's later events, at either site of a pair.
+pub fn term_of_gap<S: RowSource + ?Sized>(
+    rows: &S,
+    bucket: BucketId,
+    position: VersionId,
+) -> Result<Option<u64>, RowError> {
+    let cluster = ClusterRow::require(rows, &())?;
+    let has_terms = cluster.machine_version >= RELEASE_0_4_VERSION;
+    let site = cluster.site.filter(|site| has_terms && site.is_primary() && site.state.term > 1);
+    match ChangeCursor::after(rows, bucket, position).advance()? {
+        Some((_, change)) if change.round.is_none() => Ok(change.term),
+        _ => Ok(site.map(|site| site.state.term)),
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -123,8 +123,10 @@ pub fn resolve_moment<S: RowSource + ?Sized>(
     let clock = ClockRow::read(rows)?;
     let mut index = readable_index((rows, present), bucket, &history, &clock, moment, now)?;
     // On a standby, a state in the middle of a round never existed on the primary, so use the index at which that round began.
-    if let Some(tracking) =
-        history.tracking.filter(|_| index >= history.horizon && !matches!(moment, Moment::Snapshot(_)))
+    // A snapshot of such a state is read as it is.
+    if let Some(tracking) = history.tracking
+        && index >= history.horizon
+        && !is_pinned(rows, bucket, index)?
     {
         let next = ChangeCursor::after(rows, bucket, end_of(index)).advance()?;
         let round = next.map_or(tracking.round, |(_, change)| change.round);

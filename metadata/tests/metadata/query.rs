@@ -96,6 +96,7 @@ fn buckets_are_found_and_listed_by_name() {
         put(&mut rows, name, &BucketNameRow { id });
         let row = BucketRow {
             round: None,
+            is_owner_only: None,
             name: name.clone(),
             created: WallTime(1),
             owner: "me".into(),

@@ -140,7 +140,7 @@ pub(super) fn build(
     routes.add(api::GET_STANDBY, &deps.standby, standby::get);
     routes.add_with_caller(api::ALLOW_STANDBY, &deps.standby, standby::allow);
     routes.add_with_caller(api::FOLLOW_PRIMARY, &deps.standby, standby::follow);
-    routes.add(api::PROMOTE_STANDBY, &(deps.standby.clone(), status.clone()), standby::promote);
+    routes.add(api::PROMOTE_STANDBY, &(deps.standby.clone(), status.clone(), master_keys.clone()), standby::promote);
     routes.add_with_caller(api::SET_STANDBY, &deps.standby, standby::set);
     routes.add(api::REMOVE_STANDBY, &deps.standby, standby::remove);
     routes.add(api::LIST_ALERTS, &deps.monitor, alert::list);

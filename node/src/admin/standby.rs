@@ -8,6 +8,7 @@ use cairn_admin_api::api::standby::{
     AllowRequest, FollowRequest, PairingResult, PromoteRequest, RemoveStandbyRequest, StandbySettings, StandbyStatus,
 };
 use cairn_admin_api::api::verdict::SafetyLevel;
+use cairn_admin_api::format::problem::of_key_usage;
 use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_iam::SecretCipher;
 use cairn_identity::Caller;
@@ -19,6 +20,7 @@ use cairn_state_machine::rows::standby::{PeerAddress, Site};
 
 use crate::api_error::{AdminError, Result, commit, invalid, not_found, unavailable};
 use crate::config::credentials::{Credentials, new_site_key};
+use crate::kms::{self, Kms};
 use crate::status::{StatusService, for_operator};
 
 const KEEP_SECONDS_DEFAULT: u64 = 7 * 86_400;
@@ -85,7 +87,7 @@ pub(super) async fn allow(standby: Arc<Standby>, caller: Caller, request: AllowR
 }
 
 pub(super) async fn follow(standby: Arc<Standby>, caller: Caller, request: FollowRequest) -> Result<PairingResult> {
-    let (FollowPlan { missing_master_keys, unshared_master_keys, unsent }, result) = match request {
+    let (FollowPlan { missing_master_keys, unshared_master_keys, unsent, partly_listed }, result) = match request {
         FollowRequest { token: Some(token), url, ca_pem, keep_seconds, dry_run: false } => {
             let mut invitation = Invitation::parse(&token).map_err(invalid)?;
             invitation.url = url.unwrap_or(invitation.url);
@@ -100,11 +102,11 @@ pub(super) async fn follow(standby: Arc<Standby>, caller: Caller, request: Follo
         }
         _ => return Err(invalid("settings need a token, and a dry run cannot have one; see `cairn standby set`")),
     };
-    Ok(PairingResult { missing_master_keys, unshared_master_keys, unsent, ..result })
+    Ok(PairingResult { missing_master_keys, unshared_master_keys, unsent, partly_listed, ..result })
 }
 
 pub(super) async fn promote(
-    (standby, service): (Arc<Standby>, Arc<StatusService>),
+    (standby, service, kms): (Arc<Standby>, Arc<StatusService>, Arc<Kms>),
     request: PromoteRequest,
 ) -> Result<StandbyStatus> {
     if !request.force {
@@ -120,6 +122,16 @@ pub(super) async fn promote(
         }
         if status.capacity.is_full() {
             return Err(refusal("is full"));
+        }
+        // Sites that encrypt nothing need not share their master keys. Finding the keys in use reads all metadata.
+        if standby.lacks_a_master_key().await? {
+            let usage = kms::usage::of_local_rows(&kms).await?;
+            if let Some(problem) = of_key_usage(&kms::get(kms, Empty {}).await?, &usage).first() {
+                return Err(invalid(format!(
+                    "the sites cannot switch now, because {}. {}",
+                    problem.message, problem.next
+                )));
+            }
         }
     }
     let mut applied = standby.deps.client.watch_applied();

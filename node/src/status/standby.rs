@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use cairn_admin_api::api::standby::{StandbyRole, StandbyStatus, UnsentSnapshot};
+use cairn_admin_api::api::standby::{RolledBackSite, StandbyRole, StandbyStatus, UnsentSnapshot};
 use cairn_admin_api::api::verdict::{Lapse, Protection};
-use cairn_admin_api::format::standby::{remedy, summary};
+use cairn_admin_api::format::standby::{old_permissions, remedy, summary};
 use cairn_core::WallTime;
 use cairn_gateway::{Alias, AliasBucket};
 use cairn_metadata::query;
 use cairn_metadata::query::Moment;
+use cairn_standby::INVITATION_LIFETIME;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::history::{DeletedBucketRow, HistoryRow};
 use cairn_state_machine::rows::role::SiteRole;
-use cairn_state_machine::rows::standby::{Pairing, PeerRow, Site, UNSENT_PREFIX};
+use cairn_state_machine::rows::standby::{Pairing, PeerRow, RolledBack, Site, UNSENT_PREFIX};
 use cairn_state_machine::{Row, RowError, RowSource};
 
 /// A planned switch finishes or is given up within this time. A primary that stays stopped for longer is reported.
@@ -31,18 +32,37 @@ pub fn read(rows: &impl RowSource, now: WallTime) -> Result<Option<StandbyStatus
         (_, SiteRole::Fenced) => StandbyRole::Fenced,
     };
     let is_paired = site.pairing == Pairing::Paired;
+    let problem = match role {
+        StandbyRole::Inviting if report.lag(now) > INVITATION_LIFETIME => {
+            Some("the pairing token has expired; get a new one (see `cairn standby allow --help`), or run `cairn standby rm`".to_owned())
+        }
+        StandbyRole::Inviting | StandbyRole::Unpaired | StandbyRole::Fenced => None,
+        _ => report.problem.clone(),
+    };
     let mut status = StandbyStatus {
         role,
         term: site.state.term,
         peer: address.url,
         lag_seconds: if is_paired { report.lag(now).as_secs() } else { 0 },
         first_copy: report.is_first_copy,
-        problem: report.problem.filter(|_| is_paired && role != StandbyRole::Fenced),
+        problem,
         keep_seconds: site.keep,
         incomplete: Vec::new(),
         read_only: Vec::new(),
         unsent: Vec::new(),
+        permissions_age_seconds: if site.state.role.sends() { 0 } else { report.permissions_age(now).as_secs() },
+        rolled_back: match report.rolled_back.filter(|_| is_paired) {
+            Some(RolledBack::This) => Some(RolledBackSite::This),
+            Some(RolledBack::Other) => Some(RolledBackSite::Other),
+            None => None,
+        },
+        owner_only: Vec::new(),
     };
+    for (_, row) in BucketRow::all(rows)? {
+        if row.is_owner_only.is_some() {
+            status.owner_only.push(row.name.to_string());
+        }
+    }
     for (id, history) in HistoryRow::all(rows)? {
         let Some(tracking) = history.tracking.filter(|it| it.round.is_some() || it.unsent.is_some()) else { continue };
         let row =
@@ -55,6 +75,7 @@ pub fn read(rows: &impl RowSource, now: WallTime) -> Result<Option<StandbyStatus
                 let alias = Alias { bucket: AliasBucket::Id(id), moment: Moment::Index(index) }.to_string();
                 status.unsent.push(UnsentSnapshot {
                     bucket: bucket.clone(),
+                    bucket_id: id.to_string(),
                     deleted: history.deleted,
                     snapshot,
                     alias,
@@ -66,16 +87,21 @@ pub fn read(rows: &impl RowSource, now: WallTime) -> Result<Option<StandbyStatus
 }
 
 pub fn lapse(status: &StandbyStatus, threshold: Duration) -> Option<Lapse> {
-    let has_lapsed = status.lag_seconds > threshold.as_secs()
-        || !status.read_only.is_empty()
-        || status.role == StandbyRole::Fenced
-        || (status.role == StandbyRole::Stopped && status.lag_seconds > SWITCH_SECONDS_MAX);
-    has_lapsed.then(|| Lapse {
+    let remedy = remedy(status);
+    let is_switching = status.role == StandbyRole::Stopped && status.lag_seconds <= SWITCH_SECONDS_MAX;
+    let needs_decision = remedy.is_some() && !is_switching;
+    if status.lag_seconds <= threshold.as_secs() && status.read_only.is_empty() && !needs_decision {
+        return None;
+    }
+    let mut message = summary(status);
+    if status.permissions_age_seconds > threshold.as_secs() {
+        message = format!("{message}; {}", old_permissions(status));
+    }
+    let cause = "Remove the cause that `cairn standby status` shows. If it shows none, the link is too slow.";
+    Some(Lapse {
         protection: Protection::Standby,
         subject: status.role.to_string(),
-        message: summary(status),
-        remedy: remedy(status.role)
-            .unwrap_or("Remove the cause that `cairn standby status` shows. If it shows none, the link is too slow.")
-            .to_owned(),
+        message,
+        remedy: remedy.unwrap_or_else(|| cause.to_owned()),
     })
 }

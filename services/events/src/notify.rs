@@ -127,7 +127,8 @@ impl Worker<'_> {
             Pending::Idle => Ok(Next::WaitForChange),
             Pending::Revoked => Ok(Next::BackOff(format!("target {name} no longer admits this bucket"))),
             Pending::Gap { next } => {
-                let record = self.format(&row).gap(next, self.deps.clock.wall());
+                let term = query::term_of_gap(&self.deps.client.read_stale(), *bucket, next)?;
+                let record = self.format(&row).gap(term, next, self.deps.clock.wall());
                 match self.publish(&row, &[Message { id: format!("{name}.{bucket}.{next}.gap"), record }]).await {
                     // Record the gap in the consumer's row even if the target refuses the gap event.
                     Ok(()) | Err(TargetError::Refused(_)) => {

@@ -35,7 +35,8 @@ pub(crate) fn invalid_response() -> StandbyError {
 pub(crate) fn check(outcomes: Vec<Outcome>) -> Result<()> {
     outcomes.into_iter().try_for_each(|outcome| match outcome {
         Outcome::Rejected(Rejection::Locked) => Err(refused(
-            "the primary has removed or weakened a compliance lock that has not ended by the standby's clock, which waits until then",
+            "the primary has removed or weakened a compliance lock that has not ended by the standby's confirmed time. If the \
+             standby has been switched off, run `cairn raft confirm-clock --was-off` there",
         )),
         Outcome::Rejected(rejection) => Err(refused(rejection)),
         _ => Ok(()),

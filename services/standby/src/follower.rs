@@ -1,49 +1,82 @@
-//! One pass of a standby: poll the primary, copy the identities, and sync each bucket that differs.
+//! One pass of a standby: poll the primary, copy the permissions, and start a round for each bucket that differs.
+//!
+//! Rounds run beside the passes, so neither a revocation nor another bucket waits for them. Only the pass begins and ends a
+//! round, and it does so with the newest permissions that it knows.
 
-use std::collections::BTreeMap;
+mod buckets;
+mod permissions;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use cairn_core::clock::MonotonicTime;
 use cairn_core::{BucketId, BucketName, LogIndex, WallTime};
-use cairn_metadata::{View, query};
-use cairn_state_machine::operation::{BucketSettings, HistoryChange, Received, RoundStep, StandbyChange};
+use cairn_state_machine::operation::{Received, RoundStep, StandbyChange};
 use cairn_state_machine::rows::bucket::BucketRow;
-use cairn_state_machine::rows::config::BucketConfig;
-use cairn_state_machine::rows::job::{JobRow, JobState};
+use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::manifest::{ManifestRow, ManifestState};
-use cairn_state_machine::rows::role::{RoleEvent, SiteRole};
-use cairn_state_machine::rows::standby::{Base, Site, SyncReport, Tokens};
-use cairn_state_machine::rows::upload::UploadRow;
+use cairn_state_machine::rows::role::{RoleEvent, RoleState, SiteRole};
+use cairn_state_machine::rows::standby::{PeerRow, Site, SyncReport, Tokens};
 use cairn_state_machine::{Operation, Row};
-use futures::{StreamExt, stream};
+use tokio::sync::RwLock;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
 
-use crate::error::{invalid_response, refused, unavailable};
-use crate::protocol::{Catalog, Head, Request, Response, Update};
-use crate::round::{Round, Source, newest_base, tracking};
-use crate::{Result, Standby, paired_site, settings};
+use self::buckets::Running;
+use crate::error::{invalid_response, unavailable};
+use crate::job::{POLL_INTERVAL, ROLE_INTERVAL};
+use crate::link::shorten;
+use crate::protocol::{Catalog, Head, Header, PARTS_MAX, Request, Response, Update};
+use crate::round::{Round, SharedFence, Source};
+use crate::{Result, Standby, paired_site, parts};
 
-const ROUNDS_MAX: usize = 8;
-const ABORTS_PER_STEP: usize = 512;
+/// How long a planned switch waits for the primary to deliver its last events.
+const EVENTS_WAIT: Duration = Duration::from_secs(3);
+
+/// A poll: when it was sent, and the primary's index that it returned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Mark {
+    sent: MonotonicTime,
+    index: LogIndex,
+}
+
+/// Something that may differ between the sites.
+#[derive(Debug, Default)]
+struct Backlog {
+    /// The last poll whose state of it this site has. `None` if it has differed since this follower began.
+    equal_at: Option<Mark>,
+    /// Why the last attempt has failed.
+    problems: Vec<String>,
+}
+
+/// What a stopped primary says in a poll.
+struct Handover {
+    state: RoleState,
+    undelivered: BTreeMap<BucketId, bool>,
+}
 
 /// The standby's cached state of the primary. It is valid for one term and epoch, after which a new `Follower` fetches it again.
 pub(crate) struct Follower {
     standby: Arc<Standby>,
     site: Site,
-    /// `since` is the index of the last update received, and `synced` that of the last update applied completely.
-    since: Option<LogIndex>,
-    synced: Option<LogIndex>,
+    fence: SharedFence,
+    started: Instant,
+    latest: Option<Mark>,
+    /// The primary's state at `latest`. The catalog lacks the accounts in `arriving`, of which some parts are still missing.
     catalog: Catalog,
-    is_catalog_applied: bool,
-    /// The primary's buckets that may differ from their copies at this site.
-    pending: BTreeMap<BucketId, Head>,
-}
-
-fn is_same_bucket(settings: &BucketSettings, row: &BucketRow) -> bool {
-    (&settings.name, &settings.owner, settings.created) == (&row.name, &row.owner, row.created)
-}
-
-fn in_bucket(name: &BucketName, result: Result<()>) -> Result<()> {
-    result.map_err(|error| unavailable(format_args!("bucket {name}: {error}")))
+    arriving: BTreeSet<EntityId>,
+    heads: BTreeMap<BucketId, Head>,
+    ids: BTreeMap<BucketName, BucketId>,
+    /// The identities, the targets and the access settings of buckets.
+    permissions: Option<Backlog>,
+    /// The targets to remove when no bucket uses them any more.
+    old_targets: BTreeSet<String>,
+    /// By name, because a bucket may have to be deleted before another one with its name can be created.
+    buckets: BTreeMap<BucketName, Backlog>,
+    running: BTreeMap<BucketName, Running>,
+    rounds: JoinSet<(BucketName, Result<Round>)>,
 }
 
 impl Follower {
@@ -51,44 +84,62 @@ impl Follower {
         Self {
             standby,
             site,
-            since: None,
-            synced: None,
+            fence: Arc::new(RwLock::new(site.fence())),
+            started: Instant::now(),
+            latest: None,
             catalog: Catalog::default(),
-            is_catalog_applied: false,
-            pending: BTreeMap::new(),
+            arriving: BTreeSet::new(),
+            heads: BTreeMap::new(),
+            ids: BTreeMap::new(),
+            permissions: None,
+            old_targets: BTreeSet::new(),
+            buckets: BTreeMap::new(),
+            running: BTreeMap::new(),
+            rounds: JoinSet::new(),
         }
     }
 
-    pub(crate) async fn pass(&mut self) -> Result<()> {
-        let clock = self.standby.deps.clock.clone();
-        let started = clock.elapsed();
-        let Some(Update { state, index, catalog, heads, obstacle, .. }) = self.poll().await? else { return Ok(()) };
-        if let Some(catalog) = catalog {
-            if !catalog.buckets.keys().eq(heads.keys()) {
-                return Err(unavailable("a bucket of the primary has no history yet"));
-            }
-            self.catalog = catalog;
-            self.is_catalog_applied = false;
-            self.pending.clear();
+    /// The time between two polls.
+    pub(crate) fn interval(&self) -> Duration {
+        if self.site.state.role == SiteRole::Candidate || !self.arriving.is_empty() {
+            ROLE_INTERVAL
+        } else {
+            POLL_INTERVAL
         }
-        self.since = Some(index);
-        self.pending.extend(heads);
-        self.apply().await?;
-        self.synced = self.since;
-        // If this site has lost data, its copy is incomplete although its rows equal the primary's. Fail the pass, so that the
-        // lag grows and the primary also reports the problem.
-        if self.standby.deps.is_unreadable.load(Ordering::Relaxed) {
-            return Err(unavailable("it cannot read all of its data; see `cairn status` at the standby"));
-        }
+    }
 
-        let synced = WallTime(clock.wall().0.saturating_sub(clock.elapsed().since(started).as_millis() as u64));
-        let report = StandbyChange::Report(SyncReport { synced, is_first_copy: false, problem: None });
-        let mut changes = vec![report];
-        if self.site.state.role == SiteRole::Candidate && obstacle.is_none() {
-            changes.push(StandbyChange::Role(Some(self.site.fence()), RoleEvent::Equal(state)));
+    /// Returns an error only for what stops all buckets. It reports other problems itself.
+    pub(crate) async fn pass(&mut self) -> Result<()> {
+        let sent = self.standby.deps.clock.elapsed();
+        let update = match self.poll().await {
+            Ok(Some(update)) => update,
+            Ok(None) => return Ok(()),
+            Err(error) => {
+                self.end_finished_rounds().await;
+                return Err(error);
+            }
+        };
+        let handover = self.record(update, sent);
+        self.copy_permissions().await?;
+        self.follow_buckets(Instant::now() + self.interval()).await;
+        self.remove_old_targets().await?;
+        self.report().await?;
+        let is_equal = self.permissions.is_none() && self.buckets.is_empty();
+        if let Some(handover) = handover.filter(|_| is_equal) {
+            self.take_over(handover).await?;
         }
-        self.standby.change(changes).await?;
-        self.standby.abandon_manifests().await
+        self.standby.release_manifests(is_equal).await
+    }
+
+    /// The last poll of which this site has everything.
+    fn synced(&self) -> Option<Mark> {
+        let backlogs = self.permissions.iter().chain(self.buckets.values());
+        backlogs.map(|backlog| backlog.equal_at).min().unwrap_or(self.latest)
+    }
+
+    /// The last poll whose permissions this site has.
+    fn permissions_synced(&self) -> Option<Mark> {
+        self.permissions.as_ref().map_or(self.latest, |backlog| backlog.equal_at)
     }
 
     /// Polls the primary for an update. The new token in the response is committed before the update is used.
@@ -97,24 +148,60 @@ impl Follower {
         if (site.state, site.tokens.epoch) != (self.site.state, self.site.tokens.epoch) {
             return Ok(None);
         }
-        let (token, update) =
-            match self.standby.call(&Request::Poll { since: self.since, synced: self.synced }).await?.1 {
-                Response::Diverged => {
-                    self.standby.change([StandbyChange::Role(Some(site.fence()), RoleEvent::TokenRefused)]).await?;
-                    return Ok(None);
-                }
-                Response::Token(token) => (token, None),
-                Response::Update(update) if update.catalog.is_some() || self.since.is_some() => {
-                    (update.token, Some(*update))
-                }
-                _ => return Err(invalid_response()),
-            };
+        let since = if self.arriving.is_empty() { self.latest.map(|mark| mark.index) } else { None };
+        let known = self.standby.parts.lock().keys().copied().take(PARTS_MAX).collect();
+        let request = Request::Poll { since, synced: self.synced().map(|mark| mark.index), known: Some(known) };
+        let (header, response, _) = self.standby.call(&request).await?;
+        let (token, update) = match response {
+            Response::Diverged => return self.stop_following(&site, &header).await.map(|()| None),
+            Response::Token(token) => (token, None),
+            Response::Update(update) if update.catalog.is_some() || since.is_some() => (update.token, Some(*update)),
+            _ => return Err(invalid_response()),
+        };
         let tokens = Tokens { current: token, previous: None, ..site.tokens };
+        let mut fence = self.fence.write().await;
         if tokens != site.tokens {
             self.standby.change([StandbyChange::SetTokens(site.fence(), tokens)]).await?;
         }
         self.site = Site { tokens, ..site };
+        *fence = self.site.fence();
         Ok(update)
+    }
+
+    /// Fences this site, because one of the sites was rolled back, and records which.
+    async fn stop_following(&self, site: &Site, primary: &Header) -> Result<()> {
+        let view = self.standby.view().await?;
+        let mut changes = vec![StandbyChange::Role(Some(site.fence()), RoleEvent::TokenRefused)];
+        // If another node has taken over the job meanwhile, its polls have overtaken this one, and the change is rejected.
+        if self.standby.has_version_13() && paired_site(&view)?.fence() == site.fence() {
+            let rolled_back = site.tokens.rolled_back(&primary.tokens);
+            changes.push(StandbyChange::Report(SyncReport { rolled_back, ..PeerRow::require(&view, &())?.report }));
+        }
+        self.standby.change(changes).await
+    }
+
+    /// Adds what has changed at the primary to the backlog.
+    fn record(&mut self, update: Update, sent: MonotonicTime) -> Option<Handover> {
+        let Update { state, index, catalog, heads, obstacle, parts, undelivered, .. } = update;
+        if let Some(mut catalog) = catalog {
+            self.arriving = match parts {
+                Some(parts) => parts::join(&mut catalog, parts, &mut self.standby.parts.lock()),
+                None => BTreeSet::new(),
+            };
+            self.ids = catalog.buckets.iter().map(|(id, settings)| (settings.name.clone(), *id)).collect();
+            (self.catalog, self.heads) = (catalog, heads);
+            self.permissions.get_or_insert(Backlog { equal_at: self.latest, problems: Vec::new() });
+        } else {
+            for (id, head) in heads {
+                self.heads.insert(id, head);
+                if let Some(settings) = self.catalog.buckets.get(&id) {
+                    self.add_to_backlog(settings.name.clone(), self.latest);
+                }
+            }
+        }
+        self.latest = Some(Mark { sent, index });
+        let may_take_over = self.site.state.role == SiteRole::Candidate && obstacle.is_none();
+        may_take_over.then(|| Handover { state, undelivered: undelivered.unwrap_or_default() })
     }
 
     async fn receive(&self, changes: Vec<Received>) -> Result<()> {
@@ -123,141 +210,49 @@ impl Follower {
             .await
     }
 
-    /// Copies the primary's identities, targets and pending buckets. A bucket that fails does not stop the others.
-    async fn apply(&mut self) -> Result<()> {
-        let mut first_error = None;
-        let mut old_targets = Vec::new();
-        if !self.is_catalog_applied {
-            self.end_own_work().await?;
-            let view = self.standby.view().await?;
-            let own = self.standby.catalog(&view, &self.site)?;
-            let identities = self.standby.plan_identities(&view, &own, &self.catalog)?;
-            let [new_targets, removals] = self.standby.plan_targets(&view, &own, &self.catalog)?;
-            for id in self.catalog.keys.keys() {
-                if crate::settings::is_site_key(&view, id)? {
-                    first_error = Some(refused(format_args!(
-                        "{id} is the site key of the standby; remove the primary's key with this id"
-                    )));
-                }
-            }
-            drop((view, own));
-            self.receive(identities).await?;
-            if let Err(error) = self.receive(new_targets).await {
-                first_error.get_or_insert(error);
-            }
-            if let Err(error) = self.replace_buckets().await {
-                first_error.get_or_insert(error);
-            }
-            old_targets = removals;
+    async fn report(&self) -> Result<()> {
+        // If this site has lost data, its copy is incomplete although its rows equal the primary's. Fail the pass, so that the
+        // lag grows and the primary also reports the problem.
+        if self.standby.deps.is_unreadable.load(Ordering::Relaxed) {
+            return Err(unavailable("it cannot read all of its data; see `cairn status` at the standby"));
         }
-        let follower = &*self;
-        let rounds = stream::iter(self.pending.clone())
-            .map(|(id, head)| async move { (id, follower.follow_bucket(id, head).await) });
-        let ended: Vec<_> = rounds.buffer_unordered(ROUNDS_MAX).collect().await;
-        for (id, outcome) in ended {
-            match outcome {
-                Ok(()) => {
-                    self.pending.remove(&id);
-                }
-                Err(error) => {
-                    first_error.get_or_insert(error);
-                }
-            }
+        let clock = &self.standby.deps.clock;
+        let date =
+            |mark: Mark| WallTime(clock.wall().0.saturating_sub(clock.elapsed().since(mark.sent).as_millis() as u64));
+        let before = PeerRow::require(&self.standby.view().await?, &())?.report;
+        let mut report = SyncReport { rolled_back: None, ..before.clone() };
+        if let Some(mark) = self.synced() {
+            (report.synced, report.is_first_copy) = (date(mark), false);
         }
-        if let Some(error) = first_error {
-            return Err(error);
+        if let Some(mark) = self.permissions_synced().filter(|_| self.standby.has_version_13()) {
+            report.permissions_synced = Some(date(mark));
         }
-        self.receive(old_targets).await?;
-        self.is_catalog_applied = true;
-        Ok(())
+        let backlogs = self.permissions.iter().chain(self.buckets.values());
+        let problems = Vec::from_iter(backlogs.flat_map(|backlog| &backlog.problems).map(String::as_str));
+        report.problem = if problems.is_empty() { None } else { Some(shorten(&problems.join("; "))) };
+        if report.problem.is_some() && report.problem != before.problem {
+            tracing::warn!(problem = report.problem, "the standby site cannot copy everything");
+        }
+        self.standby.change([StandbyChange::Report(report)]).await
     }
 
-    /// Ends the rewinds, forks and multipart uploads that this site began as the primary, and cannot finish as a standby.
-    async fn end_own_work(&self) -> Result<()> {
-        loop {
-            let view = self.standby.view().await?;
-            let mut operations = Vec::new();
-            for (bucket, job) in JobRow::all(&view)?.into_iter().filter(|(_, job)| job.state == JobState::Running) {
-                operations
-                    .push(Operation::History(bucket, HistoryChange::CancelJob { id: job.id, administrator: true }));
-            }
-            for ((bucket, key, upload), _) in UploadRow::page(&view, None, ABORTS_PER_STEP)? {
-                operations.push(Operation::AbortUpload { bucket, key, upload });
-            }
-            // If this site was promoted since the pass began, the jobs and uploads are those of the new primary: leave them.
-            if operations.is_empty() || paired_site(&view)?.fence() != self.site.fence() {
-                return self.standby.track_buckets(&view).await;
-            }
-            self.standby.commit(operations).await?;
-        }
-    }
-
-    /// Deletes the buckets that the primary does not have, and creates those that only it has.
-    async fn replace_buckets(&self) -> Result<()> {
-        let mut missing: BTreeMap<_, _> =
-            self.catalog.buckets.values().map(|settings| (&settings.name, settings)).collect();
-        let mut first_error = None;
-        let buckets = BucketRow::all(&self.standby.view().await?)?;
-        for (id, row) in buckets {
-            if missing.get(&row.name).is_some_and(|settings| is_same_bucket(settings, &row)) {
-                missing.remove(&row.name);
-                continue;
-            }
-            let base =
-                newest_base(&self.site, &tracking(&self.standby.view().await?, id)?, self.catalog.bases.get(&id));
-            let deleted = Round::run(&self.standby, self.site, (id, base), Source::Empty, RoundStep::Delete).await;
-            if let Err(error) = in_bucket(&row.name, deleted) {
-                first_error.get_or_insert(error);
-            }
-        }
-        let view = self.standby.view().await?;
-        let mut new_buckets = Vec::new();
-        for settings in missing.into_values() {
-            new_buckets.push(Received::Bucket(self.localize(&view, settings)?));
-        }
-        // Create the missing buckets even if a deletion has failed.
-        let created = self.receive(new_buckets).await;
-        match first_error {
-            Some(error) => Err(error),
-            None => created,
-        }
-    }
-
-    /// Translates the primary's id of the bucket that receives access logs into this site's id for it.
-    fn localize(&self, view: &View, settings: &BucketSettings) -> Result<Box<BucketSettings>> {
-        let mut settings = Box::new(settings.clone());
-        for config in &mut settings.configs {
-            if let BucketConfig::Logging(logging) = config {
-                let local_target = match self.catalog.buckets.get(&logging.target) {
-                    Some(target) => query::bucket_by_name(view, &target.name)?,
-                    None => None,
-                };
-                logging.target = local_target.map_or(BucketId(0), |(id, _)| id);
-            }
-        }
-        Ok(settings)
-    }
-
-    async fn follow_bucket(&self, peer_bucket: BucketId, head: Head) -> Result<()> {
-        let view = self.standby.view().await?;
-        let wanted = self.localize(&view, self.catalog.buckets.get(&peer_bucket).ok_or_else(invalid_response)?)?;
-        let name = wanted.name.clone();
-        let found = query::bucket_by_name(&view, &name)?.filter(|(_, row)| is_same_bucket(&wanted, row));
-        let (id, row) = found.ok_or_else(|| unavailable(format_args!("bucket {name} could not be created")))?;
-        let tracking = tracking(&view, id)?;
-        let new_settings = if settings::bucket(&view, id, row)? == *wanted { None } else { Some(wanted) };
-        drop(view);
-        let equal = Base { local: tracking.changed, peer: head.changed, peer_bucket };
-        if newest_base(&self.site, &tracking, None) == Some(equal) && tracking.round.is_none() && new_settings.is_none()
-        {
+    /// Ends a planned switch. Events that the primary delivers later would arrive after those of this site, so they become a gap.
+    async fn take_over(&self, Handover { state, undelivered }: Handover) -> Result<()> {
+        if undelivered.values().any(|is_failing| !is_failing) && self.started.elapsed() < EVENTS_WAIT {
             return Ok(());
         }
-        let base = newest_base(&self.site, &tracking, self.catalog.bases.get(&id));
-        let last = RoundStep::Finish(peer_bucket, head.changed, new_settings);
-        in_bucket(
-            &name,
-            Box::pin(Round::run(&self.standby, self.site, (id, base), Source::Peer(peer_bucket, head), last)).await,
-        )
+        let view = self.standby.view().await?;
+        let mut operations = Vec::new();
+        for settings in undelivered.keys().filter_map(|id| self.catalog.buckets.get(id)) {
+            if let Some((id, _)) = cairn_metadata::query::bucket_by_name(&view, &settings.name)?
+                && self.standby.has_version_13()
+            {
+                operations.push(Operation::Receive(self.site.fence(), Received::MissedEvents(id)));
+            }
+        }
+        let equal = StandbyChange::Role(Some(self.site.fence()), RoleEvent::Equal(state));
+        operations.push(Operation::Standby(Box::new(equal)));
+        self.standby.commit(operations).await
     }
 }
 
@@ -280,34 +275,45 @@ impl Standby {
                 tracing::warn!(bucket = %row.name, "the bucket is incomplete, because this site was promoted during its first copy");
             }
             let source = Source::Past(if row.is_incomplete(id) { now } else { index });
-            let undone = Round::run(self, site, (id, None), source, RoundStep::Abandon).await;
-            if let Err(error) = in_bucket(&row.name, undone) {
-                first_error.get_or_insert(error);
+            let fence = Arc::new(RwLock::new(site.fence()));
+            let undo = async {
+                Round::run(self.clone(), (site, fence), (id, None), source).await?.end(RoundStep::Abandon).await
+            };
+            if let Err(error) = Box::pin(undo).await {
+                first_error.get_or_insert(unavailable(format_args!("bucket {}: {error}", row.name)));
             }
         }
         // Abandon the manifests even if a bucket has failed.
-        let abandoned = self.abandon_manifests().await;
+        let abandoned = self.release_manifests(true).await;
         match first_error {
             Some(error) => Err(error),
             None => abandoned,
         }
     }
 
-    /// Abandons the manifests that interrupted rounds left unfinished, which frees the extents that were fetched for them.
-    async fn abandon_manifests(&self) -> Result<()> {
+    /// Forgets the manifests that are complete. If no round is left that could complete the others, abandons them, which frees the
+    /// extents that were fetched for them.
+    async fn release_manifests(&self, is_idle: bool) -> Result<()> {
         let view = self.view().await?;
         let session = self.deps.client.session();
-        let mut operations = Vec::new();
         let manifests = self.manifests.lock().clone();
+        let (mut operations, mut released) = (Vec::new(), Vec::new());
         for manifest in manifests {
-            let is_pending =
-                ManifestRow::get(&view, &manifest)?.is_some_and(|head| head.state == ManifestState::Pending(session));
-            if is_pending {
-                operations.push(Operation::AbandonManifest { manifest, session });
+            match ManifestRow::get(&view, &manifest)?.map(|head| head.state) {
+                Some(ManifestState::Referenced(_)) => {}
+                _ if !is_idle => continue,
+                Some(ManifestState::Pending(owner)) if owner == session => {
+                    operations.push(Operation::AbandonManifest { manifest, session })
+                }
+                _ => {}
             }
+            released.push(manifest);
         }
         self.commit(operations).await?;
-        self.manifests.lock().clear();
+        let mut manifests = self.manifests.lock();
+        for manifest in &released {
+            manifests.remove(manifest);
+        }
         Ok(())
     }
 }

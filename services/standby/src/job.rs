@@ -19,16 +19,13 @@ use crate::follower::Follower;
 use crate::protocol::Request;
 use crate::{Result, Standby};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How soon a paired site acts on a new role.
 pub(crate) const ROLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A planned switch that takes longer is given up.
 pub(crate) const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A standby restarts its workers, and so cancels its transfers, if the primary has not responded for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// With more lag than this, no planned switch begins, and a primary reports that it cannot reach the standby.
 pub(crate) const CLOSE_LAG: Duration = Duration::from_secs(10);
@@ -69,8 +66,7 @@ impl Job for StandbyJob {
             return Ok(Step::Idle);
         }
         let state = (site.pairing, site.state, site.tokens.epoch);
-        let silence = if site.state.role.receives() { standby.last_response.lock().elapsed() } else { Duration::ZERO };
-        self.workers.take_if(|workers| workers.state != state || silence.min(workers.started.elapsed()) > SILENCE_MAX);
+        self.workers.take_if(|workers| workers.state != state);
         let workers = self.workers.get_or_insert_with(|| {
             let (first, second) = (standby.clone(), standby.clone());
             let contact = cx.spawn_worker(move || first.clone().keep_contact(site).boxed());
@@ -116,11 +112,12 @@ impl Standby {
         if site.state.role.receives() {
             let mut follower = Follower::new(self.clone(), site);
             loop {
-                let next = Instant::now() + POLL_INTERVAL;
+                let started = Instant::now();
                 self.report(follower.pass().await).await;
-                sleep_until(next).await;
+                sleep_until(started + follower.interval()).await;
             }
         }
+        self.parts.lock().clear();
         while let Err(error) = self.undo_rounds().await {
             self.report(Err(error)).await;
             sleep(POLL_INTERVAL).await;

@@ -5,15 +5,17 @@
 //!                      |                  |                  |
 //!                    link ==== protocol: poll, keys, manifests, extents
 //!                      |
-//! primary            serve -> settings, versions
+//! primary            serve -> settings, parts, versions
 //! ```
-//! `control` has the commands of an operator. The state machine decides about roles, locks and snapshots.
+//! `pairing` and `control` have the commands of an operator. The state machine decides about roles, locks and snapshots.
 
 mod control;
 mod error;
 mod follower;
 mod job;
 mod link;
+mod pairing;
+mod parts;
 mod plan;
 pub mod protocol;
 mod round;
@@ -22,7 +24,7 @@ mod settings;
 mod transfer;
 mod versions;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -35,17 +37,20 @@ use cairn_jobs::{Runner, catalog};
 use cairn_metadata::{Client, View};
 use cairn_objects::ObjectStore;
 use cairn_s3_client::S3Transport;
-use cairn_state_machine::Operation;
+use cairn_state_machine::batch::RELEASE_0_4_VERSION;
 use cairn_state_machine::operation::StandbyChange;
 use cairn_state_machine::rows::manifest::ManifestId;
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::role::RoleState;
 use cairn_state_machine::rows::standby::{PeerAddress, Site};
+use cairn_state_machine::{Operation, Outcome};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-pub use self::control::{FollowPlan, Invitation};
+pub use self::control::FollowPlan;
 pub use self::error::{Result, StandbyError};
+pub use self::pairing::{INVITATION_LIFETIME, Invitation};
+use self::protocol::{Catalog, PartHash};
 
 /// The most memory that one transfer of extents needs, for the response and for the stripe made from it.
 const TRANSFER_BYTES: u64 = 3 * EXTENT_BYTES_MAX;
@@ -73,9 +78,14 @@ pub struct Standby {
     pub deps: Deps,
     objects: OnceLock<Arc<ObjectStore>>,
     connections: Mutex<Option<(PeerAddress, HttpClient)>>,
-    last_response: Mutex<Instant>,
+    /// This site's state when it last learned that the other site has replaced it as the primary.
+    superseded: Mutex<Option<RoleState>>,
+    /// The parts of the primary's catalog. They outlive a change from standby to candidate, which must not take long.
+    parts: Mutex<BTreeMap<PartHash, Catalog>>,
+    /// Held by the round that has a key with more versions than one response holds.
+    long_key: tokio::sync::Mutex<()>,
     transfers: Semaphore,
-    /// The manifests that this node has begun to copy since the last successful pass. Those left unfinished are abandoned.
+    /// The manifests that this node has begun to copy and not finished. They are abandoned when no round needs them.
     manifests: Mutex<BTreeSet<ManifestId>>,
 }
 
@@ -88,7 +98,9 @@ impl Standby {
             deps,
             objects: OnceLock::new(),
             connections: Mutex::default(),
-            last_response: Mutex::new(Instant::now()),
+            superseded: Mutex::default(),
+            parts: Mutex::default(),
+            long_key: tokio::sync::Mutex::default(),
             manifests: Mutex::default(),
         })
     }
@@ -110,13 +122,22 @@ impl Standby {
         Ok(self.deps.client.read().await?.for_background_job())
     }
 
-    /// Proposes operations in as few entries as possible. The first rejection is an error, but does not stop the others.
-    async fn commit(&self, operations: impl IntoIterator<Item = Operation>) -> Result<()> {
+    fn has_version_13(&self) -> bool {
+        self.deps.client.machine_version() >= RELEASE_0_4_VERSION
+    }
+
+    /// Proposes operations in as few entries as possible.
+    async fn propose(&self, operations: impl IntoIterator<Item = Operation>) -> Result<Vec<Outcome>> {
         let mut outcomes = Vec::new();
         for batch in transfer::batches(operations, transfer::share_of_proposal) {
             outcomes.extend(self.deps.client.propose(batch).await?);
         }
-        error::check(outcomes)
+        Ok(outcomes)
+    }
+
+    /// Like [`Self::propose`]. The first rejection is an error, but does not stop the other operations.
+    async fn commit(&self, operations: impl IntoIterator<Item = Operation>) -> Result<()> {
+        error::check(self.propose(operations).await?)
     }
 
     async fn change(&self, changes: impl IntoIterator<Item = StandbyChange>) -> Result<()> {

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::WallTime;
-use cairn_http_client::{HttpClient, Reach, Trust};
+use cairn_http_client::{HttpClient, HttpError, Reach, Trust};
 use cairn_iam::secrets;
 use cairn_metadata::View;
 use cairn_state_machine::Row;
 use cairn_state_machine::operation::StandbyChange;
 use cairn_state_machine::rows::role::{RoleEvent, SiteRole};
-use cairn_state_machine::rows::standby::{Pairing, PeerAddress, PeerRow, Site, SyncReport};
+use cairn_state_machine::rows::standby::{Pairing, PeerAddress, PeerRow, RolledBack, Site, SyncReport};
 use http::StatusCode;
 use minicbor::bytes::ByteVec;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
 use crate::error::{invalid_response, refused, unavailable};
@@ -22,8 +22,11 @@ use crate::{Result, Standby, paired_site};
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Long enough for all concurrent transfers on a link of 2 Mbit/s. If the link fails, the job cancels them after `SILENCE_MAX`.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
+/// A request fails when nothing has arrived for this long, and its connection is replaced.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+/// The limit for a response that keeps arriving. It is enough for all concurrent transfers on a link of 300 kbit/s.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// How long a primary that starts waits to hear whether it has been replaced.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,6 +75,7 @@ impl Standby {
             lag_ms: report.lag(self.deps.clock.wall()).as_millis() as u64,
             is_first_copy: report.is_first_copy,
             problem: report.problem,
+            rolled_back: report.rolled_back,
         };
         Ok(Link { address, key: PairKey { secret: Zeroizing::new(secret), has_odd_terms: site.has_odd_terms }, header })
     }
@@ -88,24 +92,37 @@ impl Standby {
             Some("https") => HttpClient::new(address.ca_pem.as_deref(), Reach::Any).map_err(refused)?,
             _ => return Err(refused("the URL of a site is that of its S3 endpoint: http[s]://HOST[:PORT]")),
         };
-        Ok(cached.insert((address.clone(), client)).1.clone())
+        Ok(cached.insert((address.clone(), client.with_silence_max(SILENCE_MAX))).1.clone())
     }
 
-    pub(crate) async fn exchange(&self, link: &Link, request: &Request) -> Result<(Header, Response, Bytes)> {
+    pub(crate) async fn exchange(
+        &self,
+        link: &Link,
+        request: &Request,
+        bytes_max: usize,
+    ) -> Result<(Header, Response, Bytes)> {
         let (url, salt) = (link.address.url.trim_end_matches('/'), self.random());
         let limit = match request {
-            Request::Hello | Request::Describe | Request::Accept(_) | Request::Diverge(_) | Request::CallBack => {
-                SHORT_TIMEOUT
-            }
-            _ => TRANSFER_TIMEOUT,
+            Request::Poll { .. }
+            | Request::Keys(..)
+            | Request::Versions(..)
+            | Request::Manifest(_)
+            | Request::Extents { .. } => TRANSFER_TIMEOUT,
+            _ => SHORT_TIMEOUT,
         };
         let body = link.key.encrypt((&salt, &NO_REQUEST), &link.header, request, &[]);
         let request = http::Request::post(format!("{url}{PATH}")).header(PASS_HEADER, link.key.pass().to_string());
         let request = request.body(body.into()).map_err(refused)?;
         let response = match &self.deps.transport {
-            Some(transport) => transport.send(request).await,
-            None => self.connections(&link.address)?.send(request, limit, RESPONSE_BYTES_MAX).await,
+            Some(transport) => {
+                timeout(SILENCE_MAX, transport.send(request)).await.unwrap_or(Err(HttpError::Timeout(SILENCE_MAX)))
+            }
+            None => self.connections(&link.address)?.send(request, limit, bytes_max).await,
         };
+        if let Err(HttpError::Timeout(_)) = response {
+            // Whatever has dropped this connection has probably dropped the idle ones too.
+            *self.connections.lock() = None;
+        }
         let response = response.map_err(|error| unavailable(format_args!("{url} cannot be reached: {error}")))?;
         match response.status() {
             StatusCode::OK => {}
@@ -122,9 +139,12 @@ impl Standby {
 
     /// Sends a request to the paired site.
     pub(crate) async fn call(&self, request: &Request) -> Result<(Header, Response, Bytes)> {
+        self.call_within(request, RESPONSE_BYTES_MAX).await
+    }
+
+    pub(crate) async fn call_within(&self, request: &Request, bytes_max: usize) -> Result<(Header, Response, Bytes)> {
         let link = self.link(&self.view().await?)?;
-        let (header, response, data) = self.exchange(&link, request).await?;
-        *self.last_response.lock() = Instant::now();
+        let (header, response, data) = self.exchange(&link, request, bytes_max).await?;
         self.observe(&header, true).await?;
         match response {
             Response::Failed(reason) => Err(refused(format_args!("{}: {reason}", link.address.url))),
@@ -144,21 +164,42 @@ impl Standby {
         }
         let event = RoleEvent::Peer(peer.state);
         if let Some(next) = site.state.after(event, site.has_odd_terms) {
+            if next.role == SiteRole::Fenced {
+                *self.superseded.lock() = Some(site.state);
+            }
             self.change([StandbyChange::Role(None, event)]).await?;
             tracing::warn!(role = ?next.role, term = next.term, "a message from the other site has changed the role of this one");
         } else if !is_response {
             // Ignore the lag in a request, because the request may be a replay.
+        } else if (site.state.role, peer.state.role) == (SiteRole::Standby, SiteRole::Standby) {
+            // A site has gone back to the time before its promotion.
+            let older = if site.state.term < peer.state.term { RolledBack::This } else { RolledBack::Other };
+            if self.has_version_13() && site.state.term != peer.state.term && before.rolled_back != Some(older) {
+                self.change([StandbyChange::Report(SyncReport { rolled_back: Some(older), ..before })]).await?;
+            }
         } else if site.state.role.sends() && peer.state.role == SiteRole::Fenced {
-            self.report_problem("the other site is fenced, and its status says how to make it follow").await?;
+            let problem = Some("the other site is fenced, and its status says what to do".to_owned());
+            let is_current = peer.state.term == site.state.term && self.has_version_13();
+            let rolled_back = peer.rolled_back.filter(|_| is_current).map(RolledBack::reversed);
+            let report = SyncReport { problem, rolled_back, ..before.clone() };
+            if report != before {
+                self.change([StandbyChange::Report(report)]).await?;
+            }
         } else if site.state.role.sends() && peer.state.role.receives() && site.tokens.agree_with(&peer.tokens) {
             let synced = WallTime(self.deps.clock.wall().0.saturating_sub(peer.lag_ms));
             let problem = peer.problem.as_deref().map(shorten);
             if synced.0.abs_diff(before.synced.0) >= LAG_STEP_MS || problem != before.problem {
-                self.change([StandbyChange::Report(SyncReport { synced, is_first_copy: peer.is_first_copy, problem })])
-                    .await?;
+                self.change([StandbyChange::Report(SyncReport::new(synced, peer.is_first_copy, problem))]).await?;
             }
         }
         Ok(())
+    }
+
+    /// Whether this site has learned that it is no longer the primary, but has not been able to record that.
+    pub fn is_superseded(&self) -> bool {
+        let Some(state) = *self.superseded.lock() else { return false };
+        paired_site(&self.deps.client.read_stale())
+            .is_ok_and(|site| site.pairing == Pairing::Paired && site.state == state)
     }
 
     pub(crate) async fn report_problem(&self, problem: &str) -> Result<()> {
@@ -192,6 +233,6 @@ impl Standby {
     }
 }
 
-fn shorten(problem: &str) -> String {
+pub(crate) fn shorten(problem: &str) -> String {
     problem.chars().filter(|character| !character.is_control()).take(PROBLEM_CHARACTERS_MAX).collect()
 }

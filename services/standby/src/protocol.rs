@@ -6,7 +6,7 @@
 //! Each message has a key of its own, derived from its salt and its sender, and for a response also from the request's salt.
 //! A request can therefore be replayed, which has no effect, but a response cannot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_core::frames::Frames;
@@ -19,8 +19,9 @@ use cairn_state_machine::rows::identity::{Entity, EntityId};
 use cairn_state_machine::rows::limit::LimitRow;
 use cairn_state_machine::rows::manifest::ManifestId;
 use cairn_state_machine::rows::role::RoleState;
-use cairn_state_machine::rows::standby::{Base, Tokens};
+use cairn_state_machine::rows::standby::{Base, RolledBack, Tokens};
 use cairn_state_machine::rows::target::TargetRow;
+use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use zeroize::Zeroizing;
@@ -32,6 +33,15 @@ pub const PASS_HEADER: &str = "x-cairn-standby";
 
 /// The limit on a whole response. It has room for the largest extent.
 pub const RESPONSE_BYTES_MAX: usize = (EXTENT_BYTES_MAX + MIB) as usize;
+
+/// The most parts that a poll can name within its limit of 1 MiB. The primary may send any others again.
+pub const PARTS_MAX: usize = 50_000;
+
+/// Identifies a part of a [`Catalog`] by its content.
+pub type PartHash = (u64, u64);
+
+/// A public key of X25519.
+pub type PublicKey = [u8; 32];
 
 pub type Salt = [u8; 32];
 
@@ -52,6 +62,9 @@ pub struct Header {
     pub is_first_copy: bool,
     #[n(5)]
     pub problem: Option<String>,
+    /// Set by a standby that a rollback has fenced.
+    #[n(6)]
+    pub rolled_back: Option<RolledBack>,
 }
 
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
@@ -61,7 +74,8 @@ pub enum Request {
     Hello,
     #[n(1)]
     Describe,
-    /// Accepts the invitation, which can be used only once, and replaces its secret with this key of the pair.
+    /// Accepts the invitation, which can be used only once, and replaces its secret with this key of the pair. From version 13, a
+    /// primary requires [`Self::Agree`] instead.
     #[n(2)]
     Accept(#[n(0)] [u8; 32]),
     /// Asks the primary to begin a new epoch, which invalidates the base of every bucket, if this is its current epoch.
@@ -74,9 +88,13 @@ pub enum Request {
         since: Option<LogIndex>,
         #[n(1)]
         synced: Option<LogIndex>,
+        /// The parts of the catalog that the standby has. Release 0.3.0 does not know parts, and sends or needs the whole catalog.
+        #[n(2)]
+        known: Option<BTreeSet<PartHash>>,
     },
+    /// The last field is set if the standby understands [`KeyVersions::rest`].
     #[n(5)]
-    Keys(#[n(0)] BucketId, #[n(1)] LogIndex, #[n(2)] Selection),
+    Keys(#[n(0)] BucketId, #[n(1)] LogIndex, #[n(2)] Selection, #[n(3)] Option<bool>),
     #[n(6)]
     Manifest(#[n(0)] ManifestId),
     /// Requests extents. The response has as many extents as fit, and at least one.
@@ -90,6 +108,15 @@ pub enum Request {
     /// Asks whether the receiver can reach the sender, as it must after a switch.
     #[n(8)]
     CallBack,
+    /// Like `Describe`, before the invitation is accepted. The overview is encrypted again, with the future key of the pair.
+    #[n(9)]
+    Introduce(#[n(0)] PublicKey),
+    /// Accepts the invitation. Both sites derive the key of the pair from an exchange of keys, so no message contains it.
+    #[n(10)]
+    Agree(#[n(0)] PublicKey),
+    /// Requests more versions of a key.
+    #[n(11)]
+    Versions(#[n(0)] BucketId, #[n(1)] LogIndex, #[n(2)] ObjectKey, #[n(3)] Rest),
 }
 
 cairn_core::opaque_debug!(Request);
@@ -120,6 +147,11 @@ pub enum Response {
     Extents(#[n(0)] Vec<(u32, Option<Frames>)>),
     #[n(9)]
     Hashes(#[n(0)] Vec<[u8; 32]>),
+    /// A message with an [`Overview`].
+    #[n(10)]
+    Introduction(#[n(0)] ByteVec),
+    #[n(11)]
+    Versions(#[n(0)] KeyVersions),
 }
 
 cairn_core::opaque_debug!(Response);
@@ -169,6 +201,22 @@ pub struct Update {
     pub heads: BTreeMap<BucketId, Head>,
     #[n(5)]
     pub obstacle: Option<SwitchObstacle>,
+    /// If this is set, `catalog` has only what belongs to no account.
+    #[n(6)]
+    pub parts: Option<Parts>,
+    /// During a switch, the buckets with events that the primary has not delivered, and whether all their deliveries are failing.
+    #[n(7)]
+    pub undelivered: Option<BTreeMap<BucketId, bool>>,
+}
+
+/// The identities, targets and bucket settings of all accounts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Parts {
+    #[n(0)]
+    pub accounts: BTreeMap<EntityId, Vec<PartHash>>,
+    /// Some or all of the parts that the standby lacks.
+    #[n(1)]
+    pub sent: BTreeMap<PartHash, Catalog>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -267,6 +315,20 @@ pub struct KeyVersions {
     /// Whether the key may have older versions than those listed. The receiver leaves its older versions unchanged.
     #[n(1)]
     pub is_partial: bool,
+    /// Set if the list was too long for one response.
+    #[n(2)]
+    pub rest: Option<Rest>,
+}
+
+/// Where a list of versions continues, by the primary's positions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Rest {
+    /// The last version that was sent.
+    #[n(0)]
+    pub after: VersionId,
+    /// The list ends with the first version below this position.
+    #[n(1)]
+    pub floor: Option<VersionId>,
 }
 
 #[derive(Clone)]

@@ -13,11 +13,13 @@ use cairn_state_machine::rows::change::end_of;
 use cairn_state_machine::rows::encryption::Encryption;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::profile::ProfileId;
-use cairn_state_machine::rows::standby::{Base, Site, Tracking};
+use cairn_state_machine::rows::standby::{Base, Fence, Site, Tracking};
 use cairn_state_machine::{Operation, Row};
+use tokio::sync::RwLock;
 
 use crate::error::{invalid_response, refused};
 use crate::protocol::{Head, KeyPage, KeyVersions, Request, Response, Selection};
+use crate::transfer::Slots;
 use crate::versions::Reader;
 use crate::{Result, Standby, plan, versions};
 
@@ -30,11 +32,17 @@ pub(crate) enum Source {
     Empty,
 }
 
+/// The fence of a follower's operations. Each poll may replace its token, while rounds are running. An operation is therefore
+/// given the fence only when it is proposed, and the token changes only while no proposal is in progress.
+pub(crate) type SharedFence = Arc<RwLock<Fence>>;
+
 #[derive(Clone)]
 pub(crate) struct Round {
     pub standby: Arc<Standby>,
     pub site: Site,
+    pub fence: SharedFence,
     pub bucket: BucketId,
+    pub slots: Arc<Slots>,
     attempt: u64,
     source: Source,
 }
@@ -50,30 +58,35 @@ pub(crate) fn newest_base(site: &Site, tracking: &Tracking, of_peer: Option<&Bas
 }
 
 impl Round {
-    /// Runs a round that ends with `last`. After an error, the bucket keeps showing its earlier state, and the next attempt
-    /// continues.
+    /// Runs a round up to its last step, which the caller passes to [`Self::end`]. After an error, the bucket keeps showing its
+    /// earlier state, and the next attempt continues.
     pub(crate) async fn run(
-        standby: &Arc<Standby>,
-        site: Site,
+        standby: Arc<Standby>,
+        (site, fence): (Site, SharedFence),
         (bucket, base): (BucketId, Option<Base>),
         source: Source,
-        last: RoundStep,
-    ) -> Result<()> {
+    ) -> Result<Self> {
         let attempt = tracking(&standby.view().await?, bucket)?.attempt + 1;
-        let round = Self { standby: standby.clone(), site, bucket, attempt, source };
         let date = Moment::Time(WallTime(standby.deps.clock.wall().0 / 1000 * 1000));
-        standby
-            .commit([round.operation(RoundStep::Begin(base, date.to_string()), Vec::new(), ProfileId::STANDARD)])
-            .await?;
+        let round = Self { standby, site, fence, bucket, slots: Arc::default(), attempt, source };
+        round.commit(RoundStep::Begin(base, date.to_string())).await?;
         if !round.compare_changes(base).await? {
             round.compare(Selection::All(None)).await?;
         }
-        standby.commit([round.operation(last, Vec::new(), ProfileId::STANDARD)]).await
+        Ok(round)
     }
 
-    pub(crate) fn operation(&self, step: RoundStep, extents: Vec<NewExtent>, profile: ProfileId) -> Operation {
-        let change = RoundChange { bucket: self.bucket, attempt: self.attempt, step, extents, profile };
-        Operation::Receive(self.site.fence(), Received::Round(Box::new(change)))
+    pub(crate) async fn end(self, last: RoundStep) -> Result<()> {
+        self.commit(last).await
+    }
+
+    async fn commit(&self, step: RoundStep) -> Result<()> {
+        let fence = self.fence.read().await;
+        self.standby.commit([Operation::Receive(*fence, self.change(step, Vec::new(), ProfileId::STANDARD))]).await
+    }
+
+    pub(crate) fn change(&self, step: RoundStep, extents: Vec<NewExtent>, profile: ProfileId) -> Received {
+        Received::Round(Box::new(RoundChange { bucket: self.bucket, attempt: self.attempt, step, extents, profile }))
     }
 
     /// Synchronizes the keys that have changed at either site. Returns false if the change feeds cannot tell which those are.
@@ -119,7 +132,8 @@ impl Round {
             Source::Past(index) => {
                 versions::page(&self.standby.view().await?, self.bucket, index, selection, usize::MAX)
             }
-            Source::Peer(id, head) => match self.call(&Request::Keys(id, head.changed, selection)).await?.0 {
+            Source::Peer(id, head) => match self.call(&Request::Keys(id, head.changed, selection, Some(true))).await?.0
+            {
                 Response::Keys(page) if page.is_some() || needs_changes => Ok(page),
                 _ => Err(invalid_response()),
             },
@@ -162,11 +176,19 @@ impl Round {
         let reader = Reader::new(&self.standby.view().await?.into_rows_only(), self.bucket, None)?;
         let mut steps = Vec::new();
         let mut usable_keys = BTreeSet::new();
-        for (key, KeyVersions { versions: wanted, is_partial }) in keys {
+        let mut long_key = None;
+        for (key, mut sent) in keys {
+            if sent.rest.is_some() {
+                if long_key.is_none() {
+                    long_key = Some(self.standby.long_key.lock().await);
+                }
+                self.fetch_rest(&key, &mut sent).await?;
+            }
+            let KeyVersions { versions: wanted, is_partial, .. } = sent;
             // If the source has sent only the newest versions, leave the local versions below the oldest of those alone.
             let oldest = if is_partial { wanted.last() } else { None };
             let (local, _) =
-                reader.versions(&key, |_, version| oldest.is_some_and(|oldest| oldest.id == version.id))?;
+                reader.versions(&key, None, |_, version| oldest.is_some_and(|oldest| oldest.id == version.id))?;
             for step in plan::steps(&key, &local, wanted).ok_or_else(invalid_response)? {
                 self.check_data_key(&step, &local, &mut usable_keys).await?;
                 steps.push(step);
@@ -176,7 +198,33 @@ impl Round {
             }
         }
         drop(reader);
-        self.transfer(steps).await
+        self.transfer(steps).await?;
+        drop(long_key);
+        Ok(())
+    }
+
+    /// Completes a list of versions. The whole list must fit in memory, because the order of the versions is compared.
+    async fn fetch_rest(&self, key: &ObjectKey, sent: &mut KeyVersions) -> Result<()> {
+        let Source::Peer(bucket, head) = self.source else { return Err(invalid_response()) };
+        let weight = |versions: &[SentVersion]| versions.iter().map(|version| version.weight() as u64).sum::<u64>();
+        let mut bytes = weight(&sent.versions);
+        while let Some(rest) = sent.rest {
+            if bytes > self.standby.deps.transfer_bytes {
+                return Err(refused(format_args!(
+                    "the key {:?} has too many versions for the standby's memory; delete its oldest ones",
+                    key.as_str()
+                )));
+            }
+            let request = Request::Versions(bucket, head.changed, key.clone(), rest);
+            let Response::Versions(more) = self.call(&request).await?.0 else { return Err(invalid_response()) };
+            if more.versions.is_empty() && more.rest.is_some() {
+                return Err(invalid_response());
+            }
+            bytes += weight(&more.versions);
+            sent.versions.extend(more.versions);
+            (sent.is_partial, sent.rest) = (more.is_partial, more.rest);
+        }
+        Ok(())
     }
 
     /// On a standby, refuses a version that this site cannot decrypt, and a rewrap that would make a locked version unreadable.

@@ -1,10 +1,12 @@
 //! Responds to the other site. Any gateway can, because all state is in the rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use cairn_core::share::Share;
 use cairn_core::units::{EXTENT_BYTES_MAX, STRIPE_EXTENTS_MAX};
 use cairn_core::{BucketId, ExtentId, LogIndex};
+use cairn_metadata::query::{self, Pending};
 use cairn_metadata::{CLOCK_TOLERANCE_MS, View};
 use cairn_objects::budget::Reservation;
 use cairn_state_machine::Row;
@@ -15,14 +17,16 @@ use cairn_state_machine::rows::extent::ExtentRow;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::job::{JobRow, JobState};
+use cairn_state_machine::rows::role::SiteRole;
 use cairn_state_machine::rows::standby::{Pairing, Site, Tokens};
 use http::HeaderMap;
 
 use crate::error::{refused, unavailable};
 use crate::protocol::{
-    Head, Header, NO_REQUEST, Overview, PASS_HEADER, RESPONSE_BYTES_MAX, Request, Response, SwitchObstacle, Update,
+    Head, Header, NO_REQUEST, Overview, PASS_HEADER, PartHash, RESPONSE_BYTES_MAX, Request, Response, SwitchObstacle,
+    Update,
 };
-use crate::{Result, Standby, paired_site, settings, versions};
+use crate::{Result, Standby, paired_site, parts, settings, versions};
 
 /// The extent bytes of a response, and the memory that is reserved for them and for their encrypted copy.
 #[derive(Default)]
@@ -52,6 +56,8 @@ impl Standby {
         let request_salt = message.first_chunk().copied().unwrap_or(NO_REQUEST);
         let (peer, request, _) =
             key.decrypt(&NO_REQUEST, message).ok_or_else(|| refused("the message is not from the other site"))?;
+        // The sender is now authenticated, so its memory no longer counts against the share of anonymous clients.
+        cairn_objects::transfer::set_share(Share::SERVER);
         let mut data = Data::default();
         let response =
             self.respond(&peer, request, &mut data).await.unwrap_or_else(|error| Response::Failed(error.to_string()));
@@ -64,7 +70,7 @@ impl Standby {
                 return message;
             }
             let refusal = Response::Failed(
-                "the identities and settings take more than the 16 MiB that a standby can copy".into(),
+                "the identities and settings take more than the 16 MiB that a standby of release 0.3.0 can copy".into(),
             );
             key.encrypt((&salt, &request_salt), &header, &refusal, &[])
         };
@@ -78,18 +84,16 @@ impl Standby {
         match request {
             Request::Hello => Ok(Response::Done),
             _ if site.pairing == Pairing::Removed => Err(refused(
-                "it has ended the pairing with `cairn standby rm`; to follow it again, start with empty drives and a new state directory",
+                "it has ended the pairing with `cairn standby rm`. If you did not do that, keep this site's drives, and see \"Recover from an \
+                 intruder\" in docs/how-to/standby.md. Otherwise, to follow it again, start with empty drives and a new state directory",
             )),
-            _ if !site.state.role.sends() => {
-                Err(refused("it is not the primary; if neither site is, run `cairn standby promote --force` at one"))
-            }
+            _ if !site.state.role.sends() => Err(refused(
+                "it is not the primary; if neither site is, run `cairn standby promote --force` at the one with the newer data",
+            )),
             Request::CallBack => self.call_back().await.map(|()| Response::Done),
+            _ if site.pairing == Pairing::Invited => self.respond_to_invited(&view, &site, request).await,
+            Request::Accept(_) | Request::Introduce(_) | Request::Agree(_) => Err(refused("it is paired already")),
             Request::Describe => self.overview(&view, &site).map(Response::Overview),
-            Request::Accept(secret) => self
-                .change([StandbyChange::Accept(site.fence(), self.encrypt_key(&secret))])
-                .await
-                .map(|()| Response::Done),
-            _ if site.pairing == Pairing::Invited => Err(refused("the invitation has not been accepted")),
             Request::Diverge(epoch) => {
                 let tokens = Tokens {
                     epoch: self.deps.entropy.next_u64(),
@@ -103,12 +107,26 @@ impl Standby {
                 Ok(Response::Done)
             }
             _ if !site.tokens.agree_with(&peer.tokens) => Ok(Response::Diverged),
-            _ if site.tokens.current != peer.tokens.current => Ok(Response::Token(site.tokens.current)),
-            Request::Poll { since, synced } => {
-                self.poll(view, since, synced).await.map(|update| Response::Update(Box::new(update)))
+            // The requests of a round may have the previous token, because the standby polls while rounds are running.
+            Request::Poll { .. } if site.tokens.current != peer.tokens.current => {
+                Ok(Response::Token(site.tokens.current))
             }
-            Request::Keys(bucket, index, selection) => {
-                versions::page(&view, bucket, index, selection, versions::KEY_BYTES_MAX).map(Response::Keys)
+            Request::Poll { since, synced, known } => {
+                self.poll(view, since, synced, known).await.map(|update| Response::Update(Box::new(update)))
+            }
+            Request::Keys(bucket, index, selection, accepts_rest) => {
+                let page = versions::page(&view, bucket, index, selection, versions::KEY_BYTES_MAX)?;
+                let long_key = page.iter().flat_map(|page| &page.keys).find(|(_, versions)| versions.rest.is_some());
+                match long_key {
+                    Some((key, _)) if accepts_rest.is_none() => Err(refused(format_args!(
+                        "the key {:?} has too many versions for a standby of release 0.3.0",
+                        key.as_str()
+                    ))),
+                    _ => Ok(Response::Keys(page)),
+                }
+            }
+            Request::Versions(bucket, index, key, rest) => {
+                versions::rest(&view, bucket, index, &key, rest).map(Response::Versions)
             }
             Request::Manifest(id) => versions::pieces(&view, id).map(Response::Manifest),
             Request::Extents { ids, only_hashes: true } => self.hashes(&view, &ids).await.map(Response::Hashes),
@@ -120,7 +138,7 @@ impl Standby {
         }
     }
 
-    fn overview(&self, view: &View, site: &Site) -> Result<Overview> {
+    pub(crate) fn overview(&self, view: &View, site: &Site) -> Result<Overview> {
         let keys = self.keys(view)?.into_iter().filter(|(_, key)| key.owner == EntityId::DEFAULT_ACCOUNT);
         Ok(Overview {
             master_keys: self.master_keys(),
@@ -163,7 +181,13 @@ impl Standby {
         self.change(changes).await
     }
 
-    async fn poll(&self, mut view: View, since: Option<LogIndex>, synced: Option<LogIndex>) -> Result<Update> {
+    async fn poll(
+        &self,
+        mut view: View,
+        since: Option<LogIndex>,
+        synced: Option<LogIndex>,
+        known: Option<BTreeSet<PartHash>>,
+    ) -> Result<Update> {
         let mut site = paired_site(&view)?;
         let fence = site.fence();
         let is_new = |index| since.is_none_or(|since| index > since);
@@ -172,7 +196,11 @@ impl Standby {
             view = self.view().await?;
             site = paired_site(&view)?;
         }
-        let catalog = if is_new(site.settings_changed) { Some(self.catalog(&view, &site)?) } else { None };
+        let mut catalog = if is_new(site.settings_changed) { Some(self.catalog(&view, &site)?) } else { None };
+        let parts = catalog
+            .as_mut()
+            .zip(known)
+            .map(|(catalog, known)| parts::split(catalog, &known, self.deps.entropy.next_u64()));
         let mut heads = heads(&view)?;
         heads.retain(|_, head| catalog.is_some() || is_new(head.changed));
 
@@ -182,13 +210,13 @@ impl Standby {
         {
             changes.push(StandbyChange::Hold(fence, synced));
         }
-        // Commit a new random token before reporting a new index. If this site is later rolled back and reaches the same index
+        // Commit a new token before reporting a new index. If this site is later rolled back and reaches the same index
         // with other changes, the standby then notices that the tokens differ.
         let has_changes = catalog.is_some() || !heads.is_empty();
         let unchanged_since = if has_changes { None } else { since };
         let mut token = fence.token;
         if unchanged_since.is_none() {
-            token = self.deps.entropy.next_u64();
+            token = site.tokens.next(self.deps.entropy.next_u64() as u32);
             changes.push(StandbyChange::SetTokens(
                 fence,
                 Tokens { current: token, previous: Some(fence.token), ..site.tokens },
@@ -202,6 +230,8 @@ impl Standby {
             catalog,
             heads,
             obstacle: self.switch_obstacle(&view)?,
+            parts,
+            undelivered: if site.state.role == SiteRole::Stopped { Some(undelivered(&view)?) } else { None },
         })
     }
 
@@ -234,6 +264,17 @@ impl Standby {
             .run(bytes, move || extents.iter().map(|parts| blake3::hash(&parts.concat()).into()).collect())
             .await)
     }
+}
+
+/// The buckets with events that have not been delivered, and whether all deliveries of each are failing.
+fn undelivered(view: &View) -> Result<BTreeMap<BucketId, bool>> {
+    let mut buckets = BTreeMap::new();
+    for ((bucket, target), row) in query::consumers(view, None)? {
+        if !row.is_replication() && query::pending(view, (bucket, &target, &row), row.cursor, 1)? != Pending::Idle {
+            *buckets.entry(bucket).or_insert(true) &= row.error.is_some();
+        }
+    }
+    Ok(buckets)
 }
 
 fn heads(view: &View) -> Result<BTreeMap<BucketId, Head>> {

@@ -23,7 +23,7 @@ use minicbor::bytes::ByteVec;
 
 use crate::error::{invalid_response, refused};
 use crate::protocol::{Catalog, SentEntity, SentKey};
-use crate::{Result, Standby};
+use crate::{Result, Standby, parts};
 
 /// An entity refers only to entities of the kinds that come earlier in this list.
 const CREATION_ORDER: [EntityKind; 6] = [
@@ -36,12 +36,24 @@ const CREATION_ORDER: [EntityKind; 6] = [
 ];
 
 pub(crate) fn bucket(view: &View, id: BucketId, row: BucketRow) -> Result<BucketSettings> {
-    let BucketRow { name, owner, created, versioning, lock, quota, rate_limit, .. } = row;
+    let BucketRow { name, owner, created, versioning, lock, quota, rate_limit, is_owner_only, .. } = row;
     let (history, feed) =
         HistoryRow::get(view, &id)?.map_or((None, None), |history| (history.configured(), history.feed));
     let configs = BucketConfigRow::with_prefix(view, &bucket_prefix(Table::BucketConfig, id))?;
     let configs = configs.into_iter().map(|(_, row)| row.config).filter(|config| config.kind().is_copied()).collect();
-    Ok(BucketSettings { name, owner, created, versioning, lock, quota, rate_limit, history, feed, configs })
+    Ok(BucketSettings {
+        name,
+        owner,
+        created,
+        versioning,
+        lock,
+        quota,
+        rate_limit,
+        history,
+        feed,
+        configs,
+        is_owner_only,
+    })
 }
 
 /// For each bucket, including deleted ones, the indexes at which it was last equal at both sites in the current epoch. The result
@@ -70,8 +82,11 @@ pub(crate) fn is_site_key(view: &View, id: &String) -> Result<bool> {
     Ok(AccessKeyRow::get(view, id)?.is_some_and(|row| row.is_site_key.is_some() && !row.retired))
 }
 
-fn setting(operation: impl Into<Operation>) -> Received {
-    Received::Setting(Box::new(operation.into()))
+/// A change, and the account that is named if it is rejected.
+pub(crate) type AccountChange = (EntityId, Received);
+
+pub(crate) fn setting(account: EntityId, operation: impl Into<Operation>) -> AccountChange {
+    (account, Received::Setting(Box::new(operation.into())))
 }
 
 impl Standby {
@@ -124,23 +139,25 @@ impl Standby {
 
     /// Plans the changes that make this site's identities equal to `wanted`. Access keys are removed first and added last, so
     /// that no key works while its permissions are only half copied.
-    pub(crate) fn plan_identities(&self, view: &View, own: &Catalog, wanted: &Catalog) -> Result<Vec<Received>> {
+    pub(crate) fn plan_identities(&self, view: &View, own: &Catalog, wanted: &Catalog) -> Result<Vec<AccountChange>> {
         let is_same = |a: &SentKey, b: &SentKey| {
             (a.owner, &a.secret, a.expires, &a.policy) == (b.owner, &b.secret, b.expires, &b.policy)
         };
         let mut changes = Vec::new();
         for (id, key) in &own.keys {
+            let account = own.account_of(key.owner);
             match wanted.keys.get(id) {
                 Some(other) if is_same(key, other) => {}
                 // Retire a root key, so that a node that has the key in its environment does not add it again.
                 None if key.owner == EntityId::DEFAULT_ACCOUNT => {
-                    changes.push(setting(IdentityChange::RetireKey(id.clone())))
+                    changes.push(setting(account, IdentityChange::RetireKey(id.clone())))
                 }
-                _ => changes.push(setting(IdentityChange::RemoveKey(id.clone()))),
+                _ => changes.push(setting(account, IdentityChange::RemoveKey(id.clone()))),
             }
         }
         self.plan_entities(view, own, wanted, &mut changes)?;
         for (id, key @ &SentKey { owner, created, expires, active, .. }) in &wanted.keys {
+            let account = wanted.account_of(owner);
             let kept = own.keys.get(id).filter(|own| is_same(own, key));
             if kept.is_none() {
                 if is_site_key(view, id)? {
@@ -149,74 +166,84 @@ impl Standby {
                 let encrypted_secret = self.encrypt_secret(id, &key.secret)?;
                 let id = id.clone();
                 changes.push(match owner {
-                    EntityId::DEFAULT_ACCOUNT => setting(Operation::PutRootKey { id, encrypted_secret }),
-                    _ => setting(IdentityChange::AddKey {
-                        id,
-                        owner,
-                        encrypted_secret,
-                        expires,
-                        created,
-                        policy: key.policy.clone(),
-                    }),
+                    EntityId::DEFAULT_ACCOUNT => setting(account, Operation::PutRootKey { id, encrypted_secret }),
+                    _ => setting(
+                        account,
+                        IdentityChange::AddKey {
+                            id,
+                            owner,
+                            encrypted_secret,
+                            expires,
+                            created,
+                            policy: key.policy.clone(),
+                        },
+                    ),
                 });
             }
             // A key that has just been added is active.
             let is_active_here = kept.is_none_or(|own| own.active);
             if is_active_here != active {
-                changes.push(setting(IdentityChange::SetKeyActive(id.clone(), active)));
+                changes.push(setting(account, IdentityChange::SetKeyActive(id.clone(), active)));
             }
         }
         for owner in own.bucket_limits.keys().chain(wanted.bucket_limits.keys()) {
             let limit = wanted.bucket_limits.get(owner);
             if own.bucket_limits.get(owner) != limit {
-                changes.push(setting(Operation::SetBucketLimit(owner.clone(), limit.copied())));
+                changes.push(setting(parts::owner(owner), Operation::SetBucketLimit(owner.clone(), limit.copied())));
             }
         }
         if own.default_history != wanted.default_history {
-            changes.push(setting(Operation::SetDefaultHistory(wanted.default_history)));
+            changes.push(setting(EntityId::DEFAULT_ACCOUNT, Operation::SetDefaultHistory(wanted.default_history)));
         }
         Ok(changes)
     }
 
-    fn plan_entities(&self, view: &View, own: &Catalog, wanted: &Catalog, changes: &mut Vec<Received>) -> Result<()> {
+    fn plan_entities(
+        &self,
+        view: &View,
+        own: &Catalog,
+        wanted: &Catalog,
+        changes: &mut Vec<AccountChange>,
+    ) -> Result<()> {
         // First free the names of renamed and deleted entities, because other entities may take those names.
         for (id, SentEntity { entity, .. }) in &own.entities {
-            let name = format!("deleted-{id}");
+            // No client can choose a name with a space.
+            let (account, name) = (entity.account, format!("deleted {id}"));
             if entity.name != name && wanted.entities.get(id).is_none_or(|other| other.entity.name != entity.name) {
-                changes.push(setting(IdentityChange::Update(
-                    *id,
-                    self.encrypt_entity(Entity { name, ..(**entity).clone() })?,
-                )));
+                changes.push(setting(
+                    account,
+                    IdentityChange::Update(*id, self.encrypt_entity(Entity { name, ..(**entity).clone() })?),
+                ));
             }
         }
         for kind in CREATION_ORDER {
             for (&id, sent) in wanted.entities.iter().filter(|(_, sent)| sent.entity.kind() == kind) {
-                let own = own.entities.get(&id);
+                let (account, own) = (sent.entity.account, own.entities.get(&id));
                 let entity = || self.encrypt_entity((*sent.entity).clone());
                 match own {
-                    None => changes.push(setting(IdentityChange::Create(id, entity()?, sent.created))),
+                    None => changes.push(setting(account, IdentityChange::Create(id, entity()?, sent.created))),
                     Some(own) if own.entity != sent.entity => {
-                        changes.push(setting(IdentityChange::Update(id, entity()?)))
+                        changes.push(setting(account, IdentityChange::Update(id, entity()?)))
                     }
                     Some(_) => {}
                 }
                 if let Some(time) = sent.sessions_revoked
                     && own.is_none_or(|own| own.sessions_revoked != Some(time))
                 {
-                    changes.push(Received::RevokeSessions(id, time));
+                    changes.push((account, Received::RevokeSessions(id, time)));
                 }
                 if own.map_or_else(LimitRow::default, |own| own.limits) != sent.limits {
-                    changes.push(setting(Operation::SetLimits(LimitScope::Entity(id), sent.limits)));
+                    changes.push(setting(account, Operation::SetLimits(LimitScope::Entity(id), sent.limits)));
                 }
             }
         }
         for kind in CREATION_ORDER.into_iter().rev() {
-            for (id, _) in
+            for (id, SentEntity { entity, .. }) in
                 own.entities.iter().filter(|(id, own)| own.entity.kind() == kind && !wanted.entities.contains_key(id))
             {
                 // Keep a deleted account, without its keys, for as long as it owns a bucket that is retained for its history.
                 if OwnerRow::get(view, &id.to_string())?.is_none_or(|owner| owner.buckets == 0) {
-                    changes.push(setting(IdentityChange::Delete(*id)));
+                    changes.push(setting(entity.account, IdentityChange::Delete(*id)));
                 }
             }
         }
@@ -232,28 +259,20 @@ impl Standby {
         Ok(Box::new(entity))
     }
 
-    /// Returns the target changes to apply before the rounds, and the changes to apply after the rounds, when no bucket uses the
-    /// old targets any more.
-    pub(crate) fn plan_targets(&self, view: &View, own: &Catalog, wanted: &Catalog) -> Result<[Vec<Received>; 2]> {
-        let mut additions = Vec::new();
-        for (name, row) in wanted.targets.iter().filter(|(name, row)| own.targets.get(*name) != Some(row)) {
-            let row = TargetRow {
-                encrypted_settings: self.deps.targets.import(name, row).map_err(refused)?.into(),
-                ..row.clone()
-            };
-            let existing = TargetRow::get(view, name)?;
-            if existing.iter().chain([&row]).any(|it| !TargetKind::of_consumer(false).contains(&it.kind)) {
-                return Err(refused(format_args!(
-                    "the standby has an S3 target named {name}; give the primary's target another name"
-                )));
-            }
-            let change = match existing {
-                Some(existing) => TargetChange::Replace(existing.changed, row),
-                None => TargetChange::Add(row),
-            };
-            additions.push(setting(Operation::Target(name.clone(), change)));
+    /// Plans the addition or replacement of one of the primary's targets.
+    pub(crate) fn plan_target(&self, view: &View, name: &String, row: &TargetRow) -> Result<AccountChange> {
+        let encrypted_settings = self.deps.targets.import(name, row).map_err(refused)?.into();
+        let (account, row) = (row.account, TargetRow { encrypted_settings, ..row.clone() });
+        let existing = TargetRow::get(view, name)?;
+        if existing.iter().chain([&row]).any(|it| !TargetKind::of_consumer(false).contains(&it.kind)) {
+            return Err(refused(format_args!(
+                "the standby has an S3 target named {name}; give the primary's target another name"
+            )));
         }
-        let removed = own.targets.keys().filter(|name| !wanted.targets.contains_key(*name));
-        Ok([additions, removed.map(|name| setting(Operation::Target(name.clone(), TargetChange::Remove))).collect()])
+        let change = match existing {
+            Some(existing) => TargetChange::Replace(existing.changed, row),
+            None => TargetChange::Add(row),
+        };
+        Ok(setting(account, Operation::Target(name.clone(), change)))
     }
 }

@@ -14,7 +14,7 @@ use cairn_erasure::Origin;
 use cairn_metadata::View;
 use cairn_objects::BATCHED_BYTES_MAX;
 use cairn_placement::{BlockSize, PendingExtent, UncommittedStripe};
-use cairn_state_machine::operation::{Piece, RoundStep, SentVersion};
+use cairn_state_machine::operation::{Piece, Received, RoundStep, SentVersion};
 use cairn_state_machine::row::write_cbor;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::extent::ExtentRow;
@@ -25,10 +25,12 @@ use cairn_state_machine::{Operation, Row};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use minicbor::Encode;
+use tokio::sync::{Mutex, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::error::{StandbyError, check, invalid_response, refused, unavailable};
-use crate::protocol::{Request, Response};
+use crate::job::ROLE_INTERVAL;
+use crate::protocol::{RESPONSE_BYTES_MAX, Request, Response};
 use crate::round::Round;
 use crate::{Result, TRANSFERS_MAX, versions};
 
@@ -42,7 +44,26 @@ const BATCH_BYTES: f64 = 8.0 * MIB as f64;
 /// The most extent ranges and parts in the manifests of one version. An object of 5 TiB normally has half as many.
 const PIECES_MAX: usize = 1 << 20;
 
-const ATTEMPTS: usize = 3;
+const RETRIES: usize = 2;
+
+/// How often a request is repeated because a poll has overtaken it. A primary of release 0.3.0 accepts only its newest token.
+const TOKEN_RETRIES: usize = 20;
+
+/// Each round can fetch this much at a time without waiting for the transfers of other rounds.
+const SMALL_BYTES: u64 = MIB;
+
+/// How one round shares the site's transfers with the others.
+pub(crate) struct Slots {
+    small: Semaphore,
+    /// Held while waiting for a shared transfer. Each round then has one place in the queue, so the rounds take turns.
+    turn: Mutex<()>,
+}
+
+impl Default for Slots {
+    fn default() -> Self {
+        Self { small: Semaphore::new(1), turn: Mutex::default() }
+    }
+}
 
 /// Divides items into batches. `share` is the part of a batch that an item fills.
 pub(crate) fn batches<T>(items: impl IntoIterator<Item = T>, mut share: impl FnMut(&T) -> f64) -> Vec<Vec<T>> {
@@ -116,12 +137,20 @@ fn reused_id() -> StandbyError {
 
 impl Round {
     pub(crate) async fn call(&self, request: &Request) -> Result<(Response, Bytes)> {
-        let mut attempt = 1;
+        self.call_within(request, RESPONSE_BYTES_MAX).await
+    }
+
+    async fn call_within(&self, request: &Request, bytes_max: usize) -> Result<(Response, Bytes)> {
+        let (mut failures, mut overtaken) = (0, 0);
         loop {
-            match self.standby.call(request).await {
-                Err(StandbyError::Unavailable(_)) if attempt < ATTEMPTS => attempt += 1,
+            match self.standby.call_within(request, bytes_max).await {
+                Err(StandbyError::Unavailable(_)) if failures < RETRIES => failures += 1,
                 Ok((_, Response::Diverged | Response::Token(_), _)) => {
-                    return Err(unavailable("the primary's token has changed during a round"));
+                    overtaken += 1;
+                    if overtaken > TOKEN_RETRIES {
+                        return Err(unavailable("the primary's token has changed during a round"));
+                    }
+                    tokio::time::sleep(ROLE_INTERVAL).await;
                 }
                 result => return result.map(|(_, response, data)| (response, data)),
             }
@@ -147,7 +176,9 @@ impl Round {
             .map_ok(|batch| async { AbortOnDropHandle::new(tokio::spawn(self.clone().prepare(batch))).await? })
             .try_buffered(TRANSFERS_MAX)
             .boxed();
-        while let Some((mut stripes, operations)) = prepared.try_next().await? {
+        while let Some((mut stripes, changes)) = prepared.try_next().await? {
+            let fence = self.fence.read().await;
+            let operations = changes.into_iter().map(|change| Operation::Receive(*fence, change)).collect();
             check(self.standby.objects().placer().commit(&mut stripes, operations).await?)?;
         }
         Ok(())
@@ -234,8 +265,8 @@ impl Round {
         Ok(())
     }
 
-    /// Fetches the extents that a batch lacks, and writes them to new stripes. Returns the stripes and the operations to commit.
-    async fn prepare(self, batch: Vec<Item>) -> Result<(Vec<UncommittedStripe>, Vec<Operation>)> {
+    /// Fetches the extents that a batch lacks, and writes them to new stripes. Returns the stripes and the changes to commit.
+    async fn prepare(self, batch: Vec<Item>) -> Result<(Vec<UncommittedStripe>, Vec<Received>)> {
         let view = self.standby.view().await?;
         let (mut missing, mut present) = (BTreeMap::<ProfileId, Vec<Needed>>::new(), Vec::new());
         // Sort by extent id. Extents that share a stripe at the primary are then adjacent, and are fetched in one request.
@@ -255,11 +286,11 @@ impl Round {
             Vec::from_iter(try_join_all(requests.iter().map(|needed| self.copy(needed))).await?.into_iter().flatten());
         let written: BTreeMap<_, _> =
             stripes.iter().flat_map(UncommittedStripe::extents).map(|new| (new.id, new)).collect();
-        let operations = batch.into_iter().map(|(step, needed)| {
+        let changes = batch.into_iter().map(|(step, needed)| {
             let extents = needed.iter().filter_map(|it| written.get(&it.0.extent).cloned()).collect();
-            self.operation(step, extents, needed.first().map_or(ProfileId::STANDARD, |it| it.2.profile))
+            self.change(step, extents, needed.first().map_or(ProfileId::STANDARD, |it| it.2.profile))
         });
-        Ok((stripes, operations.collect()))
+        Ok((stripes, changes.collect()))
     }
 
     async fn compare_hashes(&self, view: View, mut ids: &[ExtentId]) -> Result<()> {
@@ -276,14 +307,29 @@ impl Round {
         Ok(())
     }
 
+    async fn copy(&self, needed: &[Needed]) -> Result<Vec<UncommittedStripe>> {
+        if needed.iter().map(|it| u64::from(it.0.length)).sum::<u64>() <= SMALL_BYTES
+            && let Ok(_slot) = self.slots.small.try_acquire()
+        {
+            match self.copy_within(needed, 2 * SMALL_BYTES as usize).await {
+                // The response may have been too large, because a small range can be part of a large extent.
+                Err(StandbyError::Unavailable(_)) => {}
+                result => return result,
+            }
+        }
+        let turn = self.slots.turn.lock().await;
+        let _permit = self.standby.transfers.acquire().await.expect("the semaphore is never closed");
+        drop(turn);
+        self.copy_within(needed, RESPONSE_BYTES_MAX).await
+    }
+
     /// Copies extents of one profile. Whole extents are copied, so this may take several requests if the steps refer to only
     /// parts of them.
-    async fn copy(&self, mut needed: &[Needed]) -> Result<Vec<UncommittedStripe>> {
-        let _permit = self.standby.transfers.acquire().await.expect("the semaphore is never closed");
+    async fn copy_within(&self, mut needed: &[Needed], bytes_max: usize) -> Result<Vec<UncommittedStripe>> {
         let mut stripes = Vec::new();
         while let Some(first) = needed.first() {
             let request = Request::Extents { ids: needed.iter().map(|it| it.0.extent).collect(), only_hashes: false };
-            let (Response::Extents(sent), mut data) = self.call(&request).await? else {
+            let (Response::Extents(sent), mut data) = self.call_within(&request, bytes_max).await? else {
                 return Err(invalid_response());
             };
             let mut pending = Vec::new();

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
 use cairn_metadata::{View, query};
 use cairn_state_machine::operation::{Piece, SentVersion};
+use cairn_state_machine::row::prefix_end;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
 use cairn_state_machine::rows::clock::ClockRow;
@@ -17,16 +18,16 @@ use cairn_state_machine::rows::standby::Tracking;
 use cairn_state_machine::{Cursor, Row, Table};
 
 use crate::Result;
-use crate::error::{StandbyError, refused, unavailable};
-use crate::protocol::{KeyPage, KeyVersions, Selection};
+use crate::error::{StandbyError, unavailable};
+use crate::protocol::{KeyPage, KeyVersions, Rest, Selection};
 
 /// The most keys in a page. A request that names this many stays below its limit of 1 MiB, even with the longest keys.
-const PAGE_KEYS: usize = 960;
+pub(crate) const PAGE_KEYS: usize = 960;
 
 /// A page ends with the key that takes it beyond this size.
 const PAGE_BYTES: usize = 2 << 20;
 
-/// The versions of a key must fit in one response. This is enough for about 50,000.
+/// The limit on the versions of one key in a response. This is enough for about 50,000.
 pub(crate) const KEY_BYTES_MAX: usize = 14 << 20;
 
 pub(crate) fn expired() -> StandbyError {
@@ -42,6 +43,16 @@ pub(crate) fn rewritten(clock: &ClockRow, bucket: &BucketRow, tracking: &Trackin
         return correction.index.max(tracking.rewrapped);
     }
     tracking.rewrapped
+}
+
+/// Where a list of versions has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Oldest,
+    /// At the last version that the caller needs.
+    Last,
+    /// At this version, which has taken the list beyond its size limit.
+    Limit(VersionId),
 }
 
 pub(crate) struct Reader {
@@ -76,35 +87,52 @@ impl Reader {
         })
     }
 
-    /// Returns a key's versions and their positions, newest first, up to and including the first version that satisfies
-    /// `is_last`. The flag is true if `is_last` ended the list.
+    /// Returns a key's versions and their positions, newest first. The list begins below `after`, and includes the first version
+    /// that satisfies `is_last`.
     pub(crate) fn versions(
         &self,
         key: &ObjectKey,
+        after: Option<VersionId>,
         is_last: impl Fn(VersionId, &SentVersion) -> bool,
-    ) -> Result<(Vec<(VersionId, SentVersion)>, bool)> {
-        let (mut versions, mut bytes, mut is_partial) = (Vec::new(), 0, false);
+    ) -> Result<(Vec<(VersionId, SentVersion)>, Ending)> {
+        let (mut versions, mut bytes, mut ending) = (Vec::new(), 0, Ending::Oldest);
         let mut visit = |row: &ObjectRow| {
             let version = self.convert(row);
             bytes += version.weight();
-            is_partial = is_last(row.version, &version);
+            if is_last(row.version, &version) {
+                ending = Ending::Last;
+            } else if bytes > self.key_bytes_max {
+                ending = Ending::Limit(row.version);
+            }
             versions.push((row.version, version));
-            if is_partial || bytes > self.key_bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if ending == Ending::Oldest { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
-        let needs_older = match query::newest(&self.view, self.bucket, key)? {
-            Some(newest) => visit(&newest).is_continue(),
-            None => false,
+        let prefix = OlderVersionRow::prefix(self.bucket, key);
+        let from = match after {
+            Some(after) => Some(OlderVersionRow::successor(Some(&(self.bucket, key.clone(), after)))),
+            None => match query::newest(&self.view, self.bucket, key)? {
+                Some(newest) if visit(&newest).is_continue() && self.has_older => Some(prefix.clone()),
+                _ => None,
+            },
         };
-        if needs_older && self.has_older {
-            OlderVersionRow::scan(&self.view, &OlderVersionRow::prefix(self.bucket, key), |_, row| visit(&row.0))?;
+        if let Some(from) = from {
+            OlderVersionRow::scan_between(&self.view, &from, prefix_end(&prefix).as_deref(), |_, row| visit(&row.0))?;
         }
-        if bytes > self.key_bytes_max {
-            return Err(refused(format_args!(
-                "the key {:?} has too many versions for a standby; delete its oldest ones",
-                key.as_str()
-            )));
-        }
-        Ok((versions, is_partial))
+        Ok((versions, ending))
+    }
+
+    fn versions_to_send(
+        &self,
+        key: &ObjectKey,
+        after: Option<VersionId>,
+        floor: Option<VersionId>,
+    ) -> Result<KeyVersions> {
+        let (versions, ending) = self.versions(key, after, |position, _| Some(position) < floor)?;
+        Ok(KeyVersions {
+            versions: versions.into_iter().map(|(_, version)| version).collect(),
+            is_partial: ending != Ending::Oldest,
+            rest: if let Ending::Limit(after) = ending { Some(Rest { after, floor }) } else { None },
+        })
     }
 
     /// Replaces the profile id with a storage class, and applies clock corrections to the lock, because the other site knows
@@ -194,10 +222,9 @@ pub(crate) fn page(
     let (mut page, mut bytes) = (KeyPage::default(), 0);
     for (number, (key, _)) in keys.iter().enumerate() {
         if let Some(floor) = floors.remove(key) {
-            let (versions, is_partial) = reader.versions(key, |position, _| Some(position) < floor)?;
-            let versions = Vec::from_iter(versions.into_iter().map(|(_, version)| version));
-            bytes += key.as_str().len() + versions.iter().map(SentVersion::weight).sum::<usize>();
-            page.keys.insert(key.clone(), KeyVersions { versions, is_partial });
+            let sent = reader.versions_to_send(key, None, floor)?;
+            bytes += key.as_str().len() + sent.versions.iter().map(SentVersion::weight).sum::<usize>();
+            page.keys.insert(key.clone(), sent);
         }
         if bytes > PAGE_BYTES || number + 1 == PAGE_KEYS {
             page.next = match selection {
@@ -211,6 +238,11 @@ pub(crate) fn page(
         }
     }
     Ok(Some(page))
+}
+
+pub(crate) fn rest(view: &View, bucket: BucketId, index: LogIndex, key: &ObjectKey, rest: Rest) -> Result<KeyVersions> {
+    let reader = Reader { key_bytes_max: PAGE_BYTES, ..Reader::new(view, bucket, Some(index))? };
+    reader.versions_to_send(key, Some(rest.after), rest.floor)
 }
 
 pub(crate) fn pieces(view: &View, id: ManifestId) -> Result<Vec<Piece>> {

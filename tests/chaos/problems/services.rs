@@ -82,8 +82,8 @@ fn pair(site: &mut Site) {
     site.server(THREE_DISKS);
     start_second_site(site);
     let invitation = site.run("cairn standby allow http://10.0.0.2:9000 --own-url http://10.0.0.1:9000");
-    let command = invitation.lines().find(|line| line.contains("cairn standby follow cairn-standby-")).unwrap();
-    site.testbed.run_ok("two", command);
+    let token = invitation.split_whitespace().find(|word| word.starts_with("cairn-standby-")).unwrap();
+    site.testbed.run_ok("two", &format!("echo {token} | cairn standby follow -"));
     site.until_status("the first copy is complete", |status| status["standby"]["first_copy"] == false);
 }
 

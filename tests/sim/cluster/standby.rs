@@ -13,8 +13,20 @@ use crate::pair::site::{Site, admin, assert_same_contents, contents, invite, wai
 pub(super) async fn pair(world: &World) -> Site {
     let mut site = Site::new(world.env.seed, 3, world.remote_site.standby.clone(), world.remote_site.clone());
     site.start().await;
-    let token = invite(&world.machines[0].wait_until_running().await.s3).await["token"].clone();
-    succeed(world, &site, "standby/follow", json!({ "token": token, "keep_seconds": world.env.seed % 2 * 3600 })).await;
+    let new_token = async || invite(&world.machines[0].wait_until_running().await.s3).await["token"].clone();
+    let follow = async {
+        let mut request = json!({ "token": new_token().await, "keep_seconds": world.env.seed % 2 * 3600 });
+        while let Err(error) = admin(&site.own(), "standby/follow", request.clone()).await {
+            world.note(&format!("standby/follow: {error}"));
+            // The token expires at a node whose clock is hours ahead or behind.
+            if error.contains("more than an hour old") {
+                synchronize_clocks(world).await;
+                request["token"] = new_token().await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    world.within(REPAIR_TIMEOUT, "standby/follow", Box::pin(follow)).await;
     site.key = site.site_key();
     site
 }

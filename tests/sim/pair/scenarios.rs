@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
 use bytes::Bytes;
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_core::ObjectKey;
@@ -29,19 +28,19 @@ use crate::seeds::{Seeds, with_large_stack};
 
 use rand::prelude::*;
 
-const A: usize = 0;
-const B: usize = 1;
+pub(super) const A: usize = 0;
+pub(super) const B: usize = 1;
 
-fn story(scenario: impl AsyncFnOnce(&mut Pair) + Send) {
+pub(super) fn story(scenario: impl AsyncFnOnce(&mut Pair) + Send) {
     with_large_stack(|| with_pair(1, scenario));
 }
 
-async fn ok(client: &Client, line: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) {
+pub(super) async fn ok(client: &Client, line: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) {
     let (code, _, body) = s3(client, line, headers, body).await;
     assert!(code < 300, "{line}: {code} {body:?}");
 }
 
-async fn wait(seconds: u64) {
+pub(super) async fn wait(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
@@ -50,16 +49,16 @@ async fn advises(client: &Client, text: &str) -> bool {
 }
 
 #[track_caller]
-fn assert_refused(result: Result<Value, String>, reason: &str) {
+pub(super) fn assert_refused(result: Result<Value, String>, reason: &str) {
     assert!(result.as_ref().is_err_and(|error| error.contains(reason)), "{result:?}");
 }
 
 impl Pair {
-    async fn run(&self, at: usize, command: &str, request: Value) -> Result<Value, String> {
+    pub(super) async fn run(&self, at: usize, command: &str, request: Value) -> Result<Value, String> {
         admin(&self.sites[at].own(), &format!("standby/{command}"), request).await
     }
 
-    async fn fail_over(&self) -> Value {
+    pub(super) async fn fail_over(&self) -> Value {
         self.cut(true);
         self.run(B, "promote", json!({ "force": true })).await.unwrap()
     }
@@ -74,7 +73,7 @@ impl Pair {
         std::mem::take(&mut self.sites[at].incoming.0.lock().response_bytes)
     }
 
-    async fn has_lapse(&self, at: usize) -> bool {
+    pub(super) async fn has_lapse(&self, at: usize) -> bool {
         admin(&self.client(at), "status", Value::Null).await.unwrap()["verdict"]["lapses"][0]["protection"] == "standby"
     }
 
@@ -89,7 +88,7 @@ impl Pair {
         }
     }
 
-    async fn put_locked(&self, key: &str) {
+    pub(super) async fn put_locked(&self, key: &str) {
         s3(&self.client(A), "PUT /locked", &[("x-amz-bucket-object-lock-enabled", "true")], "").await;
         ok(&self.client(A), &format!("PUT /locked/{key}"), &COMPLIANCE, "a record").await;
     }
@@ -103,11 +102,7 @@ impl Pair {
 
     /// Changes or drops the responses of site A, like an attacker who has the key that the two sites share.
     fn forge(&self, mut change: impl FnMut(Request, Response) -> Option<Response> + Send + 'static) {
-        let token = base64::engine::general_purpose::URL_SAFE_NO_PAD
-            .decode(self.token.strip_prefix("cairn-standby-").unwrap())
-            .unwrap();
-        let material = [&token[token.len() - 32..], self.sites[B].cluster.secret.expose()].concat();
-        let secret = blake3::derive_key("cairn 2027 key of a pair v1", &material);
+        let secret = self.sites[A].pair_secret();
         let [a, b] = [true, false].map(|has_odd_terms| PairKey { secret: secret.into(), has_odd_terms });
         self.sites[A].incoming.0.lock().tamper = Some(Box::new(move |request, response| {
             let salt = request.first_chunk().unwrap();
@@ -172,6 +167,9 @@ fn interrupted_round_is_never_shown_and_is_undone() {
         assert_eq!(versions(&b, "locked").await, Err(503));
         assert_eq!(pair.fail_over().await["incomplete"], json!(["locked"]));
         assert_eq!(versions(&b, "first").await, before);
+        let arrived = pair.sites[B].status().await.unsent.remove(0);
+        assert!(arrived.snapshot.starts_with("unsent-arrived-"), "{arrived:?}");
+        get(&b, &format!("/{}/0", arrived.alias)).await.unwrap();
         ok(&b, "PUT /first/b", &[], "").await;
 
         // After the failback, the locked version exists only in the snapshot of A's unsent changes.
@@ -306,9 +304,21 @@ fn primary_cannot_remove_a_compliance_lock() {
             Some(response)
         });
         pair.put_locked("b").await;
-        pair.assert_problem("compliance lock").await;
+        wait_for_sync(&pair.client(B)).await;
+        assert!(advises(&pair.client(B), "before the end of their compliance locks").await);
+        pair.run(B, "settings", json!({ "keep_seconds": 0 })).await.unwrap();
         pair.fail_over().await;
-        assert_eq!(get(&pair.client(B), "/locked/a").await.unwrap(), "a record");
+        wait(60).await;
+        let (own, kept) = (pair.sites[B].own(), pair.sites[B].status().await.unsent.remove(0));
+        assert_refused(
+            admin(&own, "history/snapshots/remove", json!({ "bucket": "locked", "name": kept.snapshot })).await,
+            "compliance",
+        );
+        assert_refused(
+            admin(&own, "buckets/purge-history", json!({ "bucket": "locked", "key": "a" })).await,
+            "compliance",
+        );
+        assert_eq!(get(&own, &format!("/{}/a", kept.alias)).await.unwrap(), "a record");
     });
 }
 
@@ -388,25 +398,29 @@ fn one_way_link_is_reported_and_prevents_a_switch() {
 }
 
 #[test]
-fn round_is_undone_for_a_key_with_more_versions_than_a_response_holds() {
+fn key_with_more_versions_than_a_response_holds_is_copied_and_undone() {
     story(async |pair| {
         let (a, b) = (pair.client(A), pair.client(B));
         let tags = Vec::from_iter((0..10).map(|number| format!("{number:0128}={number:0256}"))).join("&");
         let metadata = "m".repeat(2000);
         let headers = [("x-amz-tagging", &*tags), ("x-amz-meta-m", &*metadata)];
         pair.put_locked("a").await;
+        let oldest = s3(&a, "PUT /locked/hot", &[], "").await.1["x-amz-version-id"].to_str().unwrap().to_owned();
         for _ in 0..27 {
             futures::future::join_all((0..100).map(|_| ok(&a, "PUT /locked/hot", &headers, ""))).await;
             wait_for_sync(&b).await;
         }
+        ok(&a, &format!("DELETE /locked/hot?versionId={oldest}"), &[], "").await;
+        wait_for_sync(&b).await;
+        assert_eq!(get(&b, &format!("/locked/hot?versionId={oldest}")).await, Err(404));
+        assert_eq!(BucketLedgerRow::all(&pair.sites[B].log().read_stale()).unwrap()[1].1.versions, 2701);
         pair.cut(true);
         ok(&a, "DELETE /locked/hot", &[], "").await;
         futures::future::join_all((0..1000).map(|_| ok(&a, "PUT /locked/y", &[], ""))).await;
         ok(&a, "PUT /locked/z", &[], "data").await;
         pair.forge(|request, response| (!matches!(request, Request::Extents { .. })).then_some(response));
         pair.cut(false);
-        // The standby's second attempt to sync the bucket needs all versions of the key `hot`.
-        pair.assert_problem("too many versions").await;
+        pair.assert_problem("connection reset").await;
         pair.fail_over().await;
         ok(&b, "PUT /locked/new", &[], "").await;
         ok(&b, "GET /locked/hot", &[], "").await;

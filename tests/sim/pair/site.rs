@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_admin_api::api::standby::StandbyStatus;
-use cairn_core::Entropy;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::lock::Mutex;
+use cairn_core::{Clock, Entropy, WallTime};
 use cairn_gateway::{Gateway, GatewayConfig};
 use cairn_harness::object_mix::MixRequest;
 use cairn_http_client::HttpError;
@@ -21,6 +21,8 @@ use cairn_node::start::root_key::RootKeySources;
 use cairn_objects::MasterKeys;
 use cairn_repair::RepairConfig;
 use cairn_s3_client::S3Transport;
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::standby::PeerRow;
 use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
@@ -49,6 +51,10 @@ pub struct LinkState {
     pub delay: Duration,
     /// With `Some(n)`, every nth request loses its response, and is delivered again later.
     pub faulty: Option<u64>,
+    /// How many of the next requests are dropped without an error, as by a firewall that has restarted.
+    pub silent: u64,
+    /// Whether a large response takes 15 seconds.
+    pub is_slow: bool,
     pub tamper: Option<Tamper>,
     requests: u64,
     pub response_bytes: usize,
@@ -74,6 +80,11 @@ impl S3Transport for Link {
     fn send(&self, request: http::Request<Bytes>) -> BoxFuture<'_, Result<http::Response<Bytes>, HttpError>> {
         let mut state = self.0.lock();
         state.requests += 1;
+        if state.silent > 0 {
+            state.silent -= 1;
+            return Box::pin(std::future::pending());
+        }
+        let is_slow = state.is_slow;
         let (gateway, delay) = (state.gateway.clone().filter(|_| !state.is_cut), state.delay);
         let is_faulty = state.faulty.is_some_and(|every| state.requests.is_multiple_of(every));
         let exchange = async move {
@@ -82,7 +93,7 @@ impl S3Transport for Link {
                 tokio::spawn(deliver(gateway?, request, 20 * delay));
                 return None;
             }
-            sleep(delay).await;
+            sleep(if is_slow && body.len() > 100_000 { Duration::from_secs(15) } else { delay }).await;
             let mut state = self.0.lock();
             state.response_bytes += body.len();
             if let Some(tamper) = &mut state.tamper {
@@ -170,6 +181,19 @@ impl Site {
     /// Reads the site key, as commands on the server read it from `site-key.json`.
     pub fn site_key(&self) -> Credentials {
         Credentials::site_key(&self.log().read_stale(), &self.cipher()).unwrap().unwrap()
+    }
+
+    /// The key of the messages between the sites, or the secret of a token that has not been used.
+    pub fn pair_secret(&self) -> [u8; 32] {
+        let storage_key = blake3::derive_key("cairn 2027 keys of paired sites v1", self.cluster.secret.expose());
+        let peer = PeerRow::require(&self.log().read_stale(), &()).unwrap();
+        cairn_iam::secrets::decrypt(&storage_key, &[], &peer.encrypted_key).unwrap()[..].try_into().unwrap()
+    }
+
+    /// The headers of a compliance lock that ends after this many seconds, by this site's clock.
+    pub fn lock_for(&self, seconds: u64) -> [(&'static str, String); 2] {
+        let until = cairn_admin_api::format::timestamp(WallTime((self.clock.wall().0 / 1000 + seconds) * 1000));
+        [("x-amz-object-lock-mode", "COMPLIANCE".into()), ("x-amz-object-lock-retain-until-date", until)]
     }
 
     /// Restarts the site with another root key in its settings.

@@ -551,6 +551,9 @@ pub struct PurgeHistoryRequest {
 pub struct PurgedHistory {
     /// The number of keys whose past is now gone.
     pub keys: u64,
+    /// Whether this site is paired with another one, whose history is not purged.
+    #[serde(default)]
+    pub is_paired: bool,
     /// The `after` value for the next step; null if nothing is left.
     pub next: Option<String>,
 }

@@ -51,14 +51,37 @@ pub struct StandbyStatus {
     pub read_only: Vec<String>,
     /// The writes that the other site never received.
     pub unsent: Vec<UnsentSnapshot>,
+    /// Unless this site is the primary, the age of the keys and permissions that it enforces.
+    #[serde(default)]
+    pub permissions_age_seconds: u64,
+    /// The site that has gone back to an earlier state, if that is why the standby cannot follow.
+    #[serde(default)]
+    pub rolled_back: Option<RolledBackSite>,
+    /// The buckets that serve only their owner, because they have the other site's new access settings, but older objects.
+    #[serde(default)]
+    pub owner_only: Vec<String>,
+}
+
+/// One site of a pair.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RolledBackSite {
+    /// The responding site.
+    This,
+    /// Its peer.
+    Other,
 }
 
 /// A snapshot that a former primary took of a bucket before it became the standby. It keeps the writes that the other site never
-/// received.
+/// received. A snapshot named `unsent-arrived-N` keeps a round that a forced promotion has interrupted, and one named
+/// `unsent-locked-N` keeps versions that the primary has removed before the end of their compliance locks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnsentSnapshot {
     /// The name of the bucket.
     pub bucket: String,
+    /// Its id, which tells deleted buckets with the same name apart.
+    #[serde(default)]
+    pub bucket_id: String,
     /// Whether the bucket no longer exists.
     pub deleted: bool,
     /// The name of the snapshot.
@@ -104,7 +127,7 @@ cairn_core::opaque_debug!(FollowRequest);
 /// The result of inviting or following.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PairingResult {
-    /// The pairing token to pass to the standby. It can be used once.
+    /// The pairing token to pass to the standby. It can be used once, within an hour.
     pub token: Option<String>,
     /// A root key of this site that is never copied to the other site. Empty when a fenced site becomes the standby.
     pub site_access_key: String,
@@ -114,8 +137,11 @@ pub struct PairingResult {
     pub missing_master_keys: Vec<String>,
     /// This node's master keys that the primary lacks.
     pub unshared_master_keys: Vec<String>,
-    /// The buckets that may have writes which the other site never received, each with some of its changed keys.
+    /// The buckets that may have writes which the other site never received, each with its changed keys.
     pub unsent: BTreeMap<String, BTreeSet<String>>,
+    /// The buckets in `unsent` whose changed keys are too many to list, or are not known.
+    #[serde(default)]
+    pub partly_listed: BTreeSet<String>,
 }
 
 cairn_core::opaque_debug!(PairingResult);

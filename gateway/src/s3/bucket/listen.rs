@@ -160,7 +160,7 @@ impl Listener {
             }
             Err(ChangesError::Expired { oldest }) => {
                 (self.position, self.is_behind) = (oldest, true);
-                Ok(vec![self.format.gap(oldest, self.feed.authorizer.clock.wall())])
+                Ok(vec![self.format.gap(None, oldest, self.feed.authorizer.clock.wall())])
             }
             Err(ChangesError::Rows(error)) => Err(error.into()),
             Err(error) => Err(s3_error!(ServiceUnavailable, "{error}").into()),

@@ -5,6 +5,7 @@ use cairn_core::BucketId;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{consumer, profile};
+use crate::batch::RELEASE_0_4_VERSION;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
 use crate::rows::bucket::BucketRow;
@@ -34,7 +35,36 @@ pub(crate) fn put(
         consumer::configure(rows, context, key, Some(config))?;
     }
     rows.put(&key, row)?;
+    confirm_permissions(rows, context, key)
+}
+
+/// Opens a bucket that a forced promotion has left to its owner, when its policy is stored or removed.
+fn confirm_permissions(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    (bucket, kind): (BucketId, ConfigKind),
+) -> Result<Outcome, Stop> {
+    if kind == ConfigKind::Policy {
+        set_owner_only(rows, context, bucket, false)?;
+    }
     Ok(Outcome::Done)
+}
+
+pub(crate) fn set_owner_only(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    bucket: BucketId,
+    is_owner_only: bool,
+) -> Result<(), Stop> {
+    if context.machine_version < RELEASE_0_4_VERSION {
+        return Ok(());
+    }
+    let row = rows.require::<BucketRow>(&bucket)?;
+    if row.is_owner_only.is_some() == is_owner_only {
+        return Ok(());
+    }
+    let is_owner_only = is_owner_only.then_some(true);
+    rows.put(&bucket, BucketRow { is_owner_only, access_changed: Some(context.index), ..(*row).clone() })
 }
 
 pub(crate) fn put_replica_marker(
@@ -69,7 +99,7 @@ pub(crate) fn remove(
         consumer::configure(rows, context, (bucket, kind), None)?;
         rows.remove::<BucketConfigRow>(&(bucket, kind))?;
     }
-    Ok(Outcome::Done)
+    confirm_permissions(rows, context, (bucket, kind))
 }
 
 /// Makes writes that were authorized earlier fail their guard, if the guard covers this kind of configuration.

@@ -12,13 +12,15 @@ use cairn_core::BucketId;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{history, identity};
+use crate::batch::RELEASE_0_4_VERSION;
 use crate::operation::{Scope, StandbyChange};
 use crate::row::Table;
 use crate::rows::bucket::BucketRow;
 use crate::rows::cluster::ClusterRow;
 use crate::rows::history::HistoryRow;
 use crate::rows::identity::{EntityId, EntityRow};
-use crate::rows::standby::{Pairing, PeerRow, Site, Tracking};
+use crate::rows::role::{RoleEvent, SiteRole};
+use crate::rows::standby::{Pairing, PeerRow, Site, SyncReport, Tracking};
 use crate::{Operation, Rejection};
 
 pub(super) fn site(rows: &mut Transaction<'_>) -> Result<Option<Site>, Stop> {
@@ -46,6 +48,7 @@ pub(super) fn admit(
         Scope::Unpaired(feature) => {
             Err(refused(format!("{feature} cannot be combined with a standby site; see `cairn standby rm`")))
         }
+        _ if site.is_switching(context.time) => Err(Rejection::SwitchingSites.into()),
         _ if !site.is_primary() => Err(site.refusal(&*rows.require(&())?).into()),
         Scope::Objects => Ok(()),
         Scope::Setting => store(rows, Site { settings_changed: context.index, ..site }),
@@ -65,9 +68,7 @@ pub(super) fn change(rows: &mut Transaction<'_>, context: &Context<'_>, change: 
             store(rows, Site { pairing: Pairing::Paired, hold: context.index, ..site })
         }
         StandbyChange::Role(fence, event) if is_paired && fence.is_none_or(|fence| fence == site.fence()) => {
-            let state = site.state.after(event, site.has_odd_terms).unwrap_or(site.state);
-            let hold = if site.state.role.receives() { context.index } else { site.hold };
-            store(rows, Site { state, hold, ..site })
+            change_role(rows, context, (site, peer), event)
         }
         StandbyChange::SetTokens(fence, tokens) if fence == site.fence() => store(rows, Site { tokens, ..site }),
         StandbyChange::Hold(fence, index) if fence == site.fence() => {
@@ -89,8 +90,31 @@ pub(super) fn change(rows: &mut Transaction<'_>, context: &Context<'_>, change: 
     }
 }
 
+fn change_role(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    (before, peer): (Site, PeerRow),
+    event: RoleEvent,
+) -> Result<(), Stop> {
+    let state = before.state.after(event, before.has_odd_terms).unwrap_or(before.state);
+    let hold = if before.state.role.receives() { context.index } else { before.hold };
+    let mut site = Site { state, hold, ..before };
+    if context.machine_version >= RELEASE_0_4_VERSION && state.role != before.state.role {
+        let has_handed_over = (before.state.role, state.role) == (SiteRole::Stopped, SiteRole::Standby);
+        site.handed_over = has_handed_over.then_some(context.time);
+        if event == RoleEvent::Force {
+            site.forced = Some(context.index);
+        }
+        let permissions_synced = peer.report.permissions_synced.filter(|_| !state.role.sends());
+        let report = SyncReport { permissions_synced, rolled_back: None, ..peer.report };
+        rows.put(&(), PeerRow { report, ..peer })?;
+    }
+    store(rows, site)
+}
+
 fn pair(rows: &mut Transaction<'_>, context: &Context<'_>, new: Site, peer: &PeerRow) -> Result<(), Stop> {
-    if site(rows)?.is_some_and(|site| site.pairing == Pairing::Paired) {
+    let earlier = site(rows)?;
+    if earlier.is_some_and(|site| site.pairing == Pairing::Paired) {
         return Err(Rejection::Conflict.into());
     }
     let has_identities = rows.require::<EntityRow>(&EntityId::DEFAULT_ACCOUNT)?.counts != Some([0; 6]);
@@ -98,7 +122,7 @@ fn pair(rows: &mut Transaction<'_>, context: &Context<'_>, new: Site, peer: &Pee
         return Err(malformed("a new standby must have no buckets and no users"));
     }
     rows.put(&(), peer.clone())?;
-    store(rows, Site { settings_changed: context.index, ..new })
+    store(rows, Site { settings_changed: context.index, forced: earlier.and_then(|site| site.forced), ..new })
 }
 
 /// Starts to record a bucket's changes for the other site. Does nothing if the site is not paired, or if the bucket is a fork
@@ -167,8 +191,14 @@ pub(super) fn check_unsent_unlocked(
 /// must start again.
 pub(super) fn prepare_purge(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
     check_unsent_unlocked(rows, context, bucket)?;
-    if tracking(rows, bucket)?.is_some_and(|tracking| tracking.round.is_some()) {
+    let before = tracking(rows, bucket)?.unwrap_or_default();
+    if before.round.is_some() {
         return Err(Rejection::BucketInRound.into());
+    }
+    if before.removed_early_until > Some(context.lock_time) {
+        return Err(refused(
+            "the history has versions whose compliance locks have not ended by this site's confirmed time",
+        ));
     }
     update_tracking(rows, bucket, |tracking| tracking.purged = tracking.changed)
 }

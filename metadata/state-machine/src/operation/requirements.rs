@@ -18,6 +18,8 @@ impl Operation {
             | Self::RecordRequest(..) => RELEASE_0_4_VERSION,
             Self::Identity(changes) if changes.iter().any(IdentityChange::restricts_key) => RELEASE_0_4_VERSION,
             Self::Receive(_, Received::Setting(operation)) => operation.min_version(),
+            Self::Receive(_, Received::Permissions(..) | Received::MissedEvents(_)) => RELEASE_0_4_VERSION,
+            Self::Standby(change) if change.is_new_in_version_13() => RELEASE_0_4_VERSION,
             Self::PutBucketConfig { config, .. } => config.kind().min_version(),
             Self::RemoveBucketConfig { kind, .. } => kind.min_version(),
             Self::Bootstrap { .. }

@@ -11,7 +11,7 @@ use crate::operation::{
 };
 use crate::rows::backup::BucketBackup;
 use crate::rows::bucket::{Quota, Versioning};
-use crate::rows::config::BucketConfig;
+use crate::rows::config::{BucketConfig, ConfigKind};
 use crate::rows::foreign_id::ForeignId;
 use crate::rows::history::HistorySettings;
 use crate::rows::identity::EntityId;
@@ -72,6 +72,12 @@ pub enum Received {
     Bucket(#[n(0)] Box<BucketSettings>),
     #[n(3)]
     Round(#[n(0)] Box<RoundChange>),
+    /// Replaces a bucket's access settings ahead of its round, and leaves the bucket to its owner until that round has finished.
+    #[n(4)]
+    Permissions(#[n(0)] BucketId, #[n(1)] Vec<BucketConfig>),
+    /// Makes a bucket's notification targets receive a gap, because the primary has not delivered all events before a switch.
+    #[n(5)]
+    MissedEvents(#[n(0)] BucketId),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -214,6 +220,15 @@ pub struct BucketSettings {
     pub feed: Option<u64>,
     #[n(9)]
     pub configs: Vec<BucketConfig>,
+    #[n(10)]
+    pub is_owner_only: Option<bool>,
+}
+
+impl BucketSettings {
+    /// The configurations that decide who has access.
+    pub fn permissions(&self) -> Vec<BucketConfig> {
+        self.configs.iter().filter(|config| ConfigKind::PERMISSIONS.contains(&config.kind())).cloned().collect()
+    }
 }
 
 /// What an operation changes. A paired site that is not the primary accepts only the scope `Site`.
@@ -347,6 +362,10 @@ impl Operation {
 }
 
 impl StandbyChange {
+    pub(super) fn is_new_in_version_13(&self) -> bool {
+        matches!(self, Self::Report(report) if report.permissions_synced.is_some() || report.rolled_back.is_some())
+    }
+
     pub(super) fn describe(&self) -> (&'static str, String) {
         match self {
             Self::Pair(site, peer) => ("PairSite", format!("role={:?} peer={}", site.state.role, peer.address.url)),
@@ -372,6 +391,12 @@ impl Received {
             Self::Setting(operation) => return operation.describe(),
             Self::RevokeSessions(id, _) => return plain("ReceiveRevocation", format!("id={id}")),
             Self::Bucket(settings) => return plain("ReceiveBucket", format!("name={}", settings.name)),
+            Self::Permissions(id, _) => {
+                return Description { bucket: Some(*id), ..plain("ReceivePermissions", String::new()) };
+            }
+            Self::MissedEvents(id) => {
+                return Description { bucket: Some(*id), ..plain("ReceiveEventGap", String::new()) };
+            }
             Self::Round(round) => round,
         };
         let (name, key) = match &round.step {

@@ -170,6 +170,10 @@ pub struct BucketRow {
     /// Set while the bucket receives changes from another site. Clients see it as it was at this index, and cannot change it.
     #[n(16)]
     pub round: Option<LogIndex>,
+    /// Set while the bucket has access settings from another site, but not yet the objects that they are meant for. Only the root
+    /// of the owning account has access meanwhile. From version 13.
+    #[n(17)]
+    pub is_owner_only: Option<bool>,
 }
 
 impl BucketRow {
@@ -191,6 +195,7 @@ impl BucketRow {
             backup: None,
             allows_remote: None,
             round: None,
+            is_owner_only: None,
         }
     }
 

@@ -125,6 +125,9 @@ pub struct ChangeRow {
     /// The owner of the key in `author`, from version 13.
     #[n(14)]
     pub principal: Option<PrincipalName>,
+    /// The term in which this site, as the primary of a pair, made the change. It is omitted in the first term. From version 13.
+    #[n(15)]
+    pub term: Option<u64>,
 }
 
 impl ChangeRow {
@@ -174,7 +177,8 @@ impl Row for ChangeRow {
     fn weight(&self) -> usize {
         let optional =
             self.author.as_ref().map_or(0, String::len) + self.replica.map_or(0, |_| 24) + self.round.map_or(0, |_| 16);
-        let optional = optional + self.principal.as_ref().map_or(0, PrincipalName::weight);
+        let optional =
+            optional + self.principal.as_ref().map_or(0, PrincipalName::weight) + self.term.map_or(0, |_| 16);
         let other = if let Current::Other(other) = &self.current { other.foreign_id.as_ref() } else { None };
         let ids = ForeignId::weight(self.subject.foreign_id.as_ref()) + ForeignId::weight(other);
         128 + 28 * self.past.len() + self.key.as_str().len() + optional + ids + HistoryPayers::weight(self.payers)

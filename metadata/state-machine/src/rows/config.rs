@@ -98,6 +98,9 @@ impl ConfigKind {
     /// [`BucketRow::access_changed`]: crate::rows::bucket::BucketRow::access_changed
     pub const ACCESS: [Self; 5] = [Self::Acl, Self::Policy, Self::PublicAccess, Self::Ownership, Self::Logging];
 
+    /// The kinds that decide who has access.
+    pub const PERMISSIONS: [Self; 4] = [Self::Acl, Self::Policy, Self::PublicAccess, Self::Ownership];
+
     /// The kinds that PutObject reads besides [`Self::ACCESS`]. PutObject may read them from stale rows, because its guard
     /// rejects the write if they have changed.
     pub const NEW_OBJECTS: [Self; 4] = [Self::Encryption, Self::Profile, Self::Compression, Self::Lifecycle];

@@ -19,6 +19,19 @@ use crate::{Rejection, Row, RowError, RowSource};
 /// The snapshots of writes that the other site never received have this prefix.
 pub const UNSENT_PREFIX: &str = "unsent-";
 
+/// The snapshot of a round that a forced promotion has interrupted has this prefix.
+pub const ARRIVED_PREFIX: &str = "unsent-arrived-";
+
+/// The snapshots of versions that the primary has removed long before the end of their compliance locks have this prefix.
+pub const LOCKED_PREFIX: &str = "unsent-locked-";
+
+/// If the primary removes a version at most this long before the end of its compliance lock, a difference between the clocks is
+/// the likely cause. History then keeps the version until the lock has ended, and no snapshot is needed.
+pub(crate) const EARLY_REMOVAL_SECONDS: u64 = 86_400;
+
+/// How long after a planned switch the former primary asks writers to retry, while load balancers notice the switch.
+const HANDOVER_MS: u64 = 60_000;
+
 /// How long history waits for a standby: seven days.
 const HOLD_SECONDS: u64 = 7 * 86_400;
 
@@ -56,12 +69,58 @@ pub struct Tokens {
 }
 
 impl Tokens {
+    /// The token that follows `current`. Its upper half counts the tokens, and its lower half is random.
+    pub fn next(&self, random: u32) -> u64 {
+        u64::from(count(self.current).wrapping_add(1)) << 32 | u64::from(random)
+    }
+
+    /// Which site has gone back to an earlier state, given that the tokens disagree. `None` if they do not tell.
+    pub fn rolled_back(&self, other: &Self) -> Option<RolledBack> {
+        /// The tokens of release 0.3.0 are random throughout, so their counts usually differ by more than this.
+        const DISTANCE_MAX: u32 = 1 << 24;
+        let is_ahead =
+            |a: &Self, b: &Self| (1..DISTANCE_MAX).contains(&count(a.current).wrapping_sub(count(b.current)));
+        if self.epoch != other.epoch {
+            None
+        } else if is_ahead(self, other) {
+            Some(RolledBack::Other)
+        } else if is_ahead(other, self) {
+            Some(RolledBack::This)
+        } else {
+            None
+        }
+    }
+
     /// Whether the sites' tokens match, which shows that neither site has lost log entries that the other has seen.
     pub fn agree_with(&self, other: &Self) -> bool {
         self.epoch == other.epoch
             && (self.current == other.current
                 || self.previous == Some(other.current)
                 || other.previous == Some(self.current))
+    }
+}
+
+fn count(token: u64) -> u32 {
+    u32::try_from(token >> 32).expect("shifted to 32 bits")
+}
+
+/// The site that has gone back to an earlier state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum RolledBack {
+    #[n(0)]
+    This,
+    #[n(1)]
+    Other,
+}
+
+impl RolledBack {
+    /// The same site, as the other site calls it.
+    pub fn reversed(self) -> Self {
+        match self {
+            Self::This => Self::Other,
+            Self::Other => Self::This,
+        }
     }
 }
 
@@ -86,6 +145,12 @@ pub struct Site {
     /// The last change of an identity, a setting or the set of buckets.
     #[n(6)]
     pub settings_changed: LogIndex,
+    /// The index of this site's last forced promotion, from version 13.
+    #[n(7)]
+    pub forced: Option<LogIndex>,
+    /// When a planned switch made this site the standby, from version 13. It is removed when the role changes again.
+    #[n(8)]
+    pub handed_over: Option<WallTime>,
 }
 
 /// The site state from which an operation was planned. If it differs from the current state, the operation is outdated.
@@ -115,6 +180,12 @@ impl Site {
         }
     }
 
+    /// Whether a planned switch is running, or has ended so recently that load balancers may still send writes here.
+    pub fn is_switching(&self, now: WallTime) -> bool {
+        matches!(self.state.role, SiteRole::Stopped | SiteRole::Candidate)
+            || self.handed_over.is_some_and(|time| time.0.abs_diff(now.0) < HANDOVER_MS)
+    }
+
     pub fn is_primary(&self) -> bool {
         self.state.role == SiteRole::Primary
     }
@@ -141,6 +212,13 @@ impl Site {
         // Keep the state that a received change replaced, regardless of limits and free space. It may be the only copy, and an
         // attacker at the other site could otherwise destroy it by lowering the limits or filling the drives.
         if change.round.is_some() && is_younger(self.keep) {
+            return Ok(true);
+        }
+        // A lock that the change has cut short ends within a day of the change's date, before any correction of that date.
+        if change.round.is_some()
+            && tracking.removed_early_until > Some(now)
+            && !is_older(change.time.displayed(), EARLY_REMOVAL_SECONDS, now)
+        {
             return Ok(true);
         }
         if !self.state.role.sends() {
@@ -185,9 +263,24 @@ pub struct SyncReport {
     pub is_first_copy: bool,
     #[n(2)]
     pub problem: Option<String>,
+    /// Like `synced`, but only for the identities and the access settings of buckets. Only a standby sets it, from version 13.
+    #[n(3)]
+    pub permissions_synced: Option<WallTime>,
+    /// Why the standby cannot follow, if a rollback is the reason, from version 13. It is removed when this site's role changes.
+    #[n(4)]
+    pub rolled_back: Option<RolledBack>,
 }
 
 impl SyncReport {
+    pub fn new(synced: WallTime, is_first_copy: bool, problem: Option<String>) -> Self {
+        Self { synced, is_first_copy, problem, permissions_synced: None, rolled_back: None }
+    }
+
+    /// The age of the permissions that this site enforces, unless it is the primary.
+    pub fn permissions_age(&self, now: WallTime) -> Duration {
+        Duration::from_millis(now.0.abs_diff(self.permissions_synced.unwrap_or(self.synced).0))
+    }
+
     /// The time since `synced`. If the clock was set back before `synced`, returns the distance to it rather than zero.
     pub fn lag(&self, now: WallTime) -> Duration {
         Duration::from_millis(now.0.abs_diff(self.synced.0))
@@ -266,6 +359,12 @@ pub struct Tracking {
     /// When the last compliance lock ends among the versions that only snapshots of unsent writes still hold.
     #[n(10)]
     pub locked_until: Option<WallTime>,
+    /// When the last compliance lock ends among the versions that the primary has removed up to a day early, from version 13.
+    #[n(11)]
+    pub removed_early_until: Option<WallTime>,
+    /// The last planned switch before which the other site had not delivered all events of the bucket, from version 13.
+    #[n(12)]
+    pub missed_events: Option<LogIndex>,
 }
 
 impl Tracking {

@@ -82,6 +82,7 @@ pub(crate) fn consistent_rows() -> MapRows {
     put(&mut rows, &name, BucketNameRow { id: BUCKET });
     let row = BucketRow {
         round: None,
+        is_owner_only: None,
         name,
         created: WallTime(0),
         owner: "me".into(),

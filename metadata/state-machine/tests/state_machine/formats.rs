@@ -282,6 +282,7 @@ fn every_row(on: &mut impl Examples) {
     on.row("bucket_name", &name, BucketNameRow { id: BucketId(9 << 16) });
     let bucket = BucketRow {
         round: None,
+        is_owner_only: None,
         name,
         created: WallTime(5),
         owner: "AKIA".into(),
@@ -389,6 +390,7 @@ fn every_row(on: &mut impl Examples) {
     let (owner, lock) = ("AKIA".into(), Some(bucket_lock()));
     let bucket = BucketRow {
         round: None,
+        is_owner_only: None,
         name,
         created: WallTime(5),
         owner,

@@ -17,6 +17,7 @@ use cairn_state_machine::operation::HistoryChange;
 use cairn_state_machine::row::prefix_end;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::history::{DeletedBucketRow, HistoryRow, PastRow, bucket_prefix};
+use cairn_state_machine::rows::standby::{Pairing, Site};
 use cairn_state_machine::{Cursor, Operation, Outcome, Row, Table};
 
 use super::scope::{Deps, Scope};
@@ -116,7 +117,9 @@ pub async fn release(deps: Deps, caller: Caller, request: DeletedBucketRequest) 
             let mut changes: Vec<_> =
                 snapshots.map(|(_, name, _)| HistoryChange::DeleteSnapshot { name, administrator: true }).collect();
             (id, is_released) = (Some(bucket.to_string()), changes.len() < BATCH_MAX);
-            let (from, administrator) = (history.configured(), true);
+            // Only the primary can change the settings of history, so a standby releases only the snapshots.
+            let is_primary = Site::write_refusal(&scope.view)?.is_none();
+            let (from, administrator) = (history.configured().filter(|_| is_primary), true);
             if is_first && changes.is_empty() && (from.is_none() || history.keeps_received()) {
                 return Err(invalid("this history is kept for the pair of sites; see `cairn standby status`"));
             }
@@ -153,6 +156,7 @@ pub async fn purge(deps: Deps, caller: Caller, request: PurgeHistoryRequest) -> 
     let last = keys[..finished].last().map(|key| key.as_str().to_owned()).or(request.after).unwrap_or_default();
     Ok(PurgedHistory {
         keys: outcomes.iter().filter(|outcome| **outcome == Outcome::Done).count() as u64,
+        is_paired: Site::read(&deps.open(&caller).await?.view)?.is_some_and(|site| site.pairing == Pairing::Paired),
         next: (finished < keys.len() || finished == BATCH_MAX).then_some(last),
     })
 }

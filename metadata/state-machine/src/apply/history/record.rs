@@ -131,6 +131,11 @@ impl<'k> Recorder<'k> {
         };
         let author = context.proposal.author_at(context.position);
         let principal = author.and_then(|author| author.principal.clone());
+        let round = history.tracking.and_then(|tracking| tracking.round);
+        let mut term = None;
+        if context.machine_version >= RELEASE_0_4_VERSION && round.is_none() {
+            term = crate::apply::standby::site(rows)?.map(|site| site.state.term).filter(|term| *term > 1);
+        }
         let change = ChangeRow {
             time: context.time.into(),
             event,
@@ -146,7 +151,8 @@ impl<'k> Recorder<'k> {
             stamp_time: None,
             imported: context.import.as_ref().map(|_| true),
             payers: usage::payers(self.account, context.writer).filter(|_| is_charged(&history)),
-            round: history.tracking.and_then(|tracking| tracking.round),
+            round,
+            term,
         };
         if let Some(tracking) = &mut history.tracking {
             tracking.changed = context.index;

@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 
 use super::{content, site, track, tracking, update_tracking};
 use crate::Rejection;
@@ -15,16 +15,19 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{bucket, capacity, config, execute, history, identity, object, quota};
 use crate::arithmetic::Arithmetic;
+use crate::batch::RELEASE_0_4_VERSION;
 use crate::operation::{BucketSettings, Received, RoundChange, RoundStep, Scope, SentVersion};
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
 use crate::rows::cluster::ClusterRow;
-use crate::rows::config::ConfigKind;
+use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use crate::rows::foreign_id::IdPrefix;
-use crate::rows::history::{HistorySettings, SnapshotRow};
+use crate::rows::history::{HistoryRow, HistorySettings, SNAPSHOTS_MAX, SnapshotRow};
 use crate::rows::identity::EntityId;
 use crate::rows::lock::Bypass;
 use crate::rows::object::ObjectRow;
-use crate::rows::standby::{Base, Fence, Site, Tracking, UNSENT_PREFIX};
+use crate::rows::standby::{
+    ARRIVED_PREFIX, Base, EARLY_REMOVAL_SECONDS, Fence, LOCKED_PREFIX, Site, Tracking, UNSENT_PREFIX,
+};
 
 pub(crate) fn receive(
     rows: &mut Transaction<'_>,
@@ -43,8 +46,31 @@ pub(crate) fn receive(
         }
         Received::RevokeSessions(id, time) => identity::revoke_sessions(rows, context, *id, *time),
         Received::Bucket(settings) => create(rows, context, &site, settings),
+        Received::Permissions(id, configs) => replace_permissions(rows, context, *id, configs),
+        Received::MissedEvents(id) => update_tracking(rows, *id, |it| it.missed_events = Some(context.index)),
         _ => Err(malformed("only settings are received as ordinary operations")),
     }
+}
+
+/// A revocation must succeed on a full site too, which therefore removes a changed policy or ACL instead of storing it.
+fn replace_permissions(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    id: BucketId,
+    configs: &[BucketConfig],
+) -> Result<(), Stop> {
+    let is_full = rows.require::<ClusterRow>(&())?.full.is_some();
+    for kind in ConfigKind::PERMISSIONS {
+        let own = rows.get::<BucketConfigRow>(&(id, kind))?;
+        let has_room = !is_full || matches!(kind, ConfigKind::PublicAccess | ConfigKind::Ownership);
+        match configs.iter().find(|config| config.kind() == kind) {
+            Some(wanted) if has_room || own.is_some_and(|own| own.config == *wanted) => {
+                config::put(rows, context, id, wanted)
+            }
+            _ => config::remove(rows, context, id, kind),
+        }?;
+    }
+    config::set_owner_only(rows, context, id, true)
 }
 
 fn create(
@@ -86,7 +112,10 @@ fn step(rows: &mut Transaction<'_>, context: &Context<'_>, site: &Site, change: 
         capacity::admit_row(rows)?;
     }
     match &change.step {
-        RoundStep::Begin(..) if site.is_primary() => update_tracking(rows, id, |it| it.attempt = change.attempt),
+        RoundStep::Begin(..) if site.is_primary() => {
+            keep_arrived(rows, context, site, id, &tracking)?;
+            update_tracking(rows, id, |it| it.attempt = change.attempt)
+        }
         RoundStep::Begin(base, date) => begin(rows, context, site, id, *base, date),
         RoundStep::Append(manifest, offset, piece) => {
             content::append(rows, context, change, (*manifest, *offset), piece)
@@ -133,8 +162,7 @@ fn begin(
     let before = tracking(rows, id)?.ok_or(Rejection::NoHistory)?;
     let mut unsent = before.unsent;
     if before.may_have_unsent(site.tokens.epoch, base) && rows.require::<BucketLedgerRow>(&id)?.versions > 0 {
-        let snapshot = SnapshotRow { created: context.time.into(), protected: true, payers: None, lifetime: None };
-        history::add_snapshot(rows, (id, context.index, &format!("{UNSENT_PREFIX}{date}")), snapshot, true)?;
+        add_snapshot(rows, context, (id, context.index), &format!("{UNSENT_PREFIX}{date}"))?;
         unsent = Some(context.index);
     }
     let attempt = before.attempt.plus(1)?;
@@ -146,14 +174,50 @@ fn begin(
     set_round(rows, id, before.round.or(Some(context.index)))
 }
 
+fn add_snapshot(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    (id, index): (BucketId, LogIndex),
+    name: &str,
+) -> Result<(), Stop> {
+    let snapshot = SnapshotRow { created: context.time.into(), protected: true, payers: None, lifetime: None };
+    history::add_snapshot(rows, (id, index, name), snapshot, true)
+}
+
+/// Before a round is undone, takes a snapshot of what it has received. That may be the only copy of the primary's last writes.
+fn keep_arrived(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    site: &Site,
+    id: BucketId,
+    tracking: &Tracking,
+) -> Result<(), Stop> {
+    // Only version 13 records a forced promotion.
+    let is_first_attempt = site.forced.is_some() && tracking.unsent < site.forced;
+    if !is_first_attempt
+        || Some(tracking.received) <= tracking.round
+        || rows.require::<BucketRow>(&id)?.is_incomplete(id)
+    {
+        return Ok(());
+    }
+    add_snapshot(rows, context, (id, context.index), &format!("{ARRIVED_PREFIX}{}", context.index.0))?;
+    update_tracking(rows, id, |it| it.unsent = Some(context.index))
+}
+
 fn set_round(rows: &mut Transaction<'_>, id: BucketId, round: Option<LogIndex>) -> Result<(), Stop> {
     let row = rows.require::<BucketRow>(&id)?;
     rows.put(&id, BucketRow { round, ..(*row).clone() })?;
     update_tracking(rows, id, |tracking| tracking.round = round)
 }
 
-/// Finds a version, and checks that its compliance lock allows `next` to replace it. Governance retention and legal holds are not
-/// checked, because the primary has enforced them.
+/// Finds the version that `next` replaces. If its compliance lock does not allow that yet, arranges for the version to be kept until
+/// the lock ends. Governance retention and legal holds are not checked, because the primary has enforced them.
+///
+/// | The version | What keeps it |
+/// |---|---|
+/// | is in a snapshot that this round has taken | that snapshot |
+/// | has a lock that ends within a day | history |
+/// | has a later lock | a new snapshot |
 fn unlock(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -162,21 +226,34 @@ fn unlock(
     next: Option<&SentVersion>,
 ) -> Result<Rc<ObjectRow>, Stop> {
     let row = object::find(rows, bucket, key, position)?.ok_or(Rejection::Conflict)?;
-    // Skip the lock check on a primary. There, a round only undoes changes that clients have never seen.
-    let Some(lock) = row.object().and_then(|(attributes, _)| attributes.lock).filter(|_| !site.is_primary()) else {
+    let Some(lock) = row.object().and_then(|(attributes, _)| attributes.lock) else { return Ok(row) };
+    let is_version_12 = context.machine_version < RELEASE_0_4_VERSION;
+    if is_version_12 && site.is_primary() {
         return Ok(row);
-    };
+    }
     let own = SentVersion::of(&row);
-    let same = next.filter(|next| next.is_same(&own));
-    if !lock.allows_change(
-        same.and_then(|it| it.attributes()?.lock?.retention),
-        context.lock_time,
-        Some(Bypass::Governance),
-    ) {
-        if tracking(rows, bucket)?.and_then(|tracking| tracking.unsent_of_round()) < Some(position.index) {
+    let retention = next.filter(|next| next.is_same(&own)).and_then(|it| it.attributes()?.lock?.retention);
+    if lock.allows_change(retention, context.lock_time, Some(Bypass::Governance)) {
+        return Ok(row);
+    }
+    let until = lock.retention.map(|it| it.until);
+    if tracking(rows, bucket)?.and_then(|tracking| tracking.unsent_of_round()) >= Some(position.index) {
+        update_tracking(rows, bucket, |it| it.locked_until = it.locked_until.max(until))?;
+    } else if site.is_primary() {
+        // The promotion preceded version 13, so there is no snapshot. Clients have never seen the change that is undone.
+    } else if is_version_12 {
+        return Err(Rejection::Locked.into());
+    } else if until <= Some(WallTime(context.time.0.saturating_add(EARLY_REMOVAL_SECONDS * 1000))) {
+        update_tracking(rows, bucket, |it| it.removed_early_until = it.removed_early_until.max(until))?;
+    } else {
+        // Leave room below the limit on snapshots, so that the other site cannot prevent the snapshot of `keep_arrived`.
+        let has_room = rows.require::<HistoryRow>(&bucket)?.snapshots < 2 * SNAPSHOTS_MAX - 100;
+        let index = LogIndex(context.index.0.minus(1)?);
+        if !has_room || position.index > index {
             return Err(Rejection::Locked.into());
         }
-        update_tracking(rows, bucket, |it| it.locked_until = it.locked_until.max(lock.retention.map(|it| it.until)))?;
+        add_snapshot(rows, context, (bucket, index), &format!("{LOCKED_PREFIX}{}", index.0))?;
+        update_tracking(rows, bucket, |it| (it.unsent, it.locked_until) = (Some(index), it.locked_until.max(until)))?;
     }
     Ok(row)
 }
@@ -208,5 +285,5 @@ fn configure(
             None => config::remove(rows, context, id, kind),
         }?;
     }
-    Ok(())
+    config::set_owner_only(rows, context, id, settings.is_owner_only.is_some())
 }

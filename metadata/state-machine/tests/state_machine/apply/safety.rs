@@ -266,11 +266,13 @@ fn standby_does_not_abandon_a_drive() {
         hold: LogIndex(0),
         keep: 0,
         settings_changed: LogIndex(0),
+        forced: None,
+        handed_over: None,
     };
     let peer = PeerRow {
         address: PeerAddress { url: "https://b".into(), ca_pem: None },
         encrypted_key: vec![1].into(),
-        report: SyncReport { synced: cairn_core::WallTime(1), is_first_copy: false, problem: None },
+        report: SyncReport::new(cairn_core::WallTime(1), false, None),
     };
     let change = |change| Operation::Standby(Box::new(change));
     assert_eq!(harness.one(REPAIR, change(StandbyChange::Pair(site, peer))), Outcome::Done);

@@ -55,6 +55,7 @@ pub(crate) fn change() -> ChangeRow {
         stamp_time: None,
         payers: None,
         principal: None,
+        term: None,
     }
 }
 
@@ -197,6 +198,7 @@ fn sizes_of_history_rows_are_stable() {
 pub(super) fn bucket() -> BucketRow {
     BucketRow {
         round: None,
+        is_owner_only: None,
         name: BucketName::new("photos").unwrap(),
         created: TIME,
         owner: "AKIA".into(),

@@ -57,7 +57,7 @@ const POSITION: VersionId = VersionId { index: LogIndex(12), ordinal: 1 };
 const BASE: Base = Base { local: LogIndex(7), peer: LogIndex(8), peer_bucket: BUCKET };
 
 fn peer() -> PeerRow {
-    let report = SyncReport { synced: WallTime(1), is_first_copy: true, problem: Some("a".into()) };
+    let report = SyncReport::new(WallTime(1), true, Some("a".into()));
     PeerRow {
         address: PeerAddress { url: "https://b".into(), ca_pem: Some("c".into()) },
         encrypted_key: vec![1].into(),
@@ -76,6 +76,8 @@ fn standby_operations() -> Vec<(&'static str, Operation)> {
         hold: LogIndex(5),
         keep: 6,
         settings_changed: LogIndex(7),
+        forced: None,
+        handed_over: None,
     };
     let (fence, change) = (site.fence(), |change| Operation::Standby(Box::new(change)));
     let round = |step| {
@@ -102,6 +104,7 @@ fn standby_operations() -> Vec<(&'static str, Operation)> {
         history: None,
         feed: Some(60),
         configs: vec![BucketConfig::MfaDeleteDisabled],
+        is_owner_only: None,
     });
     vec![
         ("standby_pair", change(StandbyChange::Pair(site, peer()))),

@@ -2,11 +2,14 @@
 
 use cairn_core::request::PrincipalName;
 use cairn_state_machine::batch::{Author, RELEASE_0_4_VERSION};
-use cairn_state_machine::operation::IdentityChange;
+use cairn_state_machine::operation::{IdentityChange, Received, StandbyChange};
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::change::ChangeRow;
-use cairn_state_machine::rows::history::SnapshotRow;
+use cairn_state_machine::rows::config::BucketConfig;
+use cairn_state_machine::rows::history::{HistoryRow, SnapshotRow};
 use cairn_state_machine::rows::identity::EntityId;
+use cairn_state_machine::rows::role::{RoleState, SiteRole};
+use cairn_state_machine::rows::standby::{Fence, RolledBack, SyncReport, Tracking};
 use cairn_state_machine::rows::trail::{
     Note, SecurityEventsRow, Topic, TrailIndexRow, TrailLedgerRow, TrailRow, TrailStartRow,
 };
@@ -77,6 +80,12 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row("restricted_access_key", &"AKIA".to_owned(), key);
     let snapshot = SnapshotRow { created: WallTime(7).into(), protected: true, payers: None, lifetime: Some(604_800) };
     on.row("snapshot_with_lifetime", &(BUCKET, LogIndex(9), "before-rewind-9".into()), snapshot);
+    on.row("change_with_term", &(BUCKET, POSITION), ChangeRow { term: Some(2), ..history::change() });
+    on.row("bucket_owner_only", &BUCKET, BucketRow { is_owner_only: Some(true), ..history::bucket() });
+    let tracking =
+        Tracking { removed_early_until: Some(WallTime(2)), missed_events: Some(LogIndex(9)), ..Tracking::default() };
+    let history = HistoryRow { tracking: Some(tracking), ..HistoryRow::new(POSITION, WallTime(1)) };
+    on.row("history_with_early_removal", &BUCKET, history);
     on.row("website_host", &HOST.to_owned(), WebsiteHostRow { bucket: BUCKET });
 }
 
@@ -89,7 +98,19 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         created: WallTime(1),
         policy: Some("{}".into()),
     };
+    let fence = Fence { state: RoleState { role: SiteRole::Standby, term: 1 }, token: 3 };
+    let report = SyncReport {
+        permissions_synced: Some(WallTime(2)),
+        rolled_back: Some(RolledBack::Other),
+        ..SyncReport::new(WallTime(1), false, None)
+    };
     vec![
+        (
+            "receive_permissions",
+            Operation::Receive(fence, Received::Permissions(BUCKET, vec![BucketConfig::Policy("{}".into())])),
+        ),
+        ("receive_event_gap", Operation::Receive(fence, Received::MissedEvents(BUCKET))),
+        ("standby_report_rollback", Operation::Standby(Box::new(StandbyChange::Report(report)))),
         ("add_restricted_key", add_key.into()),
         ("replace_credential_salt", Operation::ReplaceCredentialSalt([7; 32].into())),
         ("record_request", Operation::RecordRequest("ClearDrive".into(), "requested a reset".into())),

@@ -1,0 +1,266 @@
+"""A pair of sites behind real connections: HAProxy with the guide's configuration, a slow link, and a firewall that restarts.
+
+    python -B tests/durability/standby_links.py PROGRAM [CASE ...]
+"""
+
+import contextlib
+import http.client
+import http.server
+import itertools
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import boto3
+from botocore.exceptions import BotoCoreError, ClientError
+from nodes import HTTP, ROOT_KEY, Endpoint, Node, report, start, wait_until
+
+GUIDE = Path(__file__).parents[2] / "docs/how-to/standby.md"
+PROGRAM = os.path.abspath(sys.argv[1])
+CREDENTIALS = {"AWS_ACCESS_KEY_ID": ROOT_KEY[0], "AWS_SECRET_ACCESS_KEY": ROOT_KEY[1], "AWS_DEFAULT_REGION": "us-east-1"}
+
+
+def in_background(work, *arguments):
+    threading.Thread(target=work, args=arguments, daemon=True).start()
+
+
+class Link(Endpoint):
+    """A TCP proxy to a site. All its responses share one bandwidth."""
+
+    def __init__(self, site):
+        super().__init__()
+        self.site, self.bytes_per_second, self.generation, self.wire = site, None, 0, threading.Lock()
+        in_background(self.accept, socket.create_server((self.host, 19000)))
+
+    def forget_connections(self):
+        self.generation += 1
+
+    def accept(self, listener):
+        while True:
+            client, _ = listener.accept()
+            try:
+                server = socket.create_connection((self.site.host, 19000))
+            except OSError:
+                client.close()
+                continue
+            in_background(self.forward, client, server, self.generation, False)
+            in_background(self.forward, server, client, self.generation, True)
+
+    def forward(self, source, sink, generation, is_response):
+        with contextlib.suppress(OSError):
+            while data := source.recv(16384):
+                if is_response and self.bytes_per_second:
+                    with self.wire:
+                        time.sleep(len(data) / self.bytes_per_second)
+                    # Let another connection take the lock.
+                    time.sleep(0.001)
+                if generation == self.generation:
+                    sink.sendall(data)
+            if generation == self.generation:
+                sink.shutdown(socket.SHUT_WR)
+
+
+@contextlib.contextmanager
+def pair(drives=1):
+    """Yields the primary, the standby, the link to the primary and a directory."""
+    with contextlib.ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        directories = lambda count: [Path(tempfile.mkdtemp(dir=home)) for _ in range(count)]
+        a, b = (stack.enter_context(Node(PROGRAM, *directories(1), directories(drives), home / f"{name}.log")) for name in "ab")
+        start(a, b)
+        link = Link(a)
+        b.standby(f"follow {a.standby(f'allow {b.url} --own-url {link.url}')['token']}")
+        for bucket in ["first", "second"]:
+            a.client().create_bucket(Bucket=bucket)
+        b.wait_for_standby()
+        yield a, b, link, home
+
+
+def succeeds(call):
+    with contextlib.suppress(BotoCoreError, ClientError, OSError):
+        call()
+        return True
+    return False
+
+
+def has(site, bucket, key):
+    return succeeds(lambda: site.client().head_object(Bucket=bucket, Key=key))
+
+
+def seconds_until(what, condition):
+    started = time.monotonic()
+    wait_until(what, condition)
+    report(f"{what} after {time.monotonic() - started:.1f} s")
+    return time.monotonic() - started
+
+
+def promote(site):
+    """A site refuses the switch for some seconds after its start, while it checks its data."""
+    command = [PROGRAM, "standby", "promote", "--dir", site.state]
+    wait_until("the switch succeeds", lambda: subprocess.run(command, stdout=subprocess.DEVNULL).returncode == 0)
+
+
+def switches_behind_haproxy():
+    with pair() as (a, b, _, home), contextlib.ExitStack() as stack:
+        front, done, calls, failures = Endpoint(), threading.Event(), itertools.count(), []
+        settings = GUIDE.read_text().split("```haproxy\n")[1].split("```")[0]
+        for old, new in [("10.0.0.1:9000", a.address), ("10.0.0.2:9000", b.address), ("bind :9000", f"bind {front.address}")]:
+            settings = settings.replace(old, new)
+        (home / "haproxy.cfg").write_text(settings)
+        haproxy = stack.enter_context(subprocess.Popen(["haproxy", "-db", "-f", home / "haproxy.cfg"], stderr=subprocess.DEVNULL))
+        stack.callback(haproxy.kill)
+        # Until its first health check, HAProxy also sends requests to the standby.
+        wait_until("HAProxy is ready", lambda: all(succeeds(lambda: HTTP.open(f"{front.url}/health/primary")) for _ in range(2)))
+        (home / "file").write_bytes(os.urandom(100_000))
+        client = boto3.client("s3", "us-east-1", endpoint_url=front.url, aws_access_key_id=ROOT_KEY[0], aws_secret_access_key=ROOT_KEY[1])
+
+        def with_boto3(size):
+            key, body = f"boto3-{size}", os.urandom(size)
+            client.put_object(Bucket="first", Key=key, Body=body)
+            client.delete_object(Bucket="first", Key=key)
+
+        def with_cli():
+            command = [sys.executable, "-m", "awscli", "--endpoint-url", front.url, "s3", "cp", home / "file", "s3://first/cli"]
+            subprocess.run(command, env=os.environ | CREDENTIALS, check=True, stdout=subprocess.DEVNULL)
+
+        def repeat(call):
+            while not done.wait(0.02):
+                next(calls)
+                try:
+                    call()
+                except (BotoCoreError, ClientError, subprocess.CalledProcessError) as error:
+                    failures.append(error)
+
+        with ThreadPoolExecutor(3) as pool:
+            writers = [pool.submit(repeat, call) for call in [lambda: with_boto3(100), lambda: with_boto3(2_000_000), with_cli]]
+            try:
+                for site in [b, a] * 5:
+                    # Requests that the last switch has delayed must end before the next one.
+                    time.sleep(8)
+                    promote(site)
+            finally:
+                done.set()
+        for writer in writers:
+            writer.result()
+        report(f"{len(failures)} of {next(calls)} calls failed in ten switches")
+        assert not failures, failures
+
+
+def slow_link():
+    with pair() as (a, b, link, _):
+        iam = a.client("iam")
+        iam.create_user(UserName="leaver")
+        key = iam.create_access_key(UserName="leaver")["AccessKey"]
+        leaver = b.client("sts", (key["AccessKeyId"], key["SecretAccessKey"]))
+        wait_until("the key works at the standby", lambda: succeeds(leaver.get_caller_identity))
+        link.bytes_per_second = 700_000
+        a.client().put_object(Bucket="first", Key="large", Body=os.urandom(40 << 20))
+        wait_until("the object is on its way", lambda: b.request("/.cairn/v1/standby")["lag_seconds"] > 3)
+        iam.delete_access_key(UserName="leaver", AccessKeyId=key["AccessKeyId"])
+        a.client().put_object(Bucket="second", Key="small", Body=b"x")
+        has_arrived = lambda: has(b, "second", "small") and not succeeds(leaver.get_caller_identity)
+        assert seconds_until("the revocation and the small write arrived", has_arrived) < 5
+        assert seconds_until("the large object arrived", lambda: has(b, "first", "large")) > 30
+
+
+def restarted_firewall():
+    with pair() as (a, b, link, _):
+        link.forget_connections()
+        a.client().put_object(Bucket="first", Key="later", Body=b"x")
+        assert seconds_until("a write arrived", lambda: has(b, "first", "later")) < 45
+
+
+def anonymous_downloads():
+    with pair() as (a, b, _, _), contextlib.ExitStack() as stack:
+        statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::second/*"}
+        a.client().put_bucket_policy(Bucket="second", Policy=json.dumps({"Statement": statement}))
+        a.client().put_object(Bucket="second", Key="film", Body=os.urandom(64 << 20))
+        b.wait_for_standby()
+        done = threading.Event()
+        stack.callback(done.set)
+
+        def download():
+            while not done.is_set():
+                with contextlib.suppress(OSError, http.client.HTTPException), HTTP.open(f"{a.url}/second/film") as response:
+                    while not done.wait(0.1) and response.read(10_240):
+                        pass
+
+        for _ in range(60):
+            in_background(download)
+        a.client().put_object(Bucket="first", Key="private", Body=os.urandom(8 << 20))
+        assert seconds_until("a private object arrived", lambda: has(b, "first", "private")) < 45
+
+
+def read_only_primary():
+    with pair(drives=2) as (a, _, _, _):
+        # A mirror that loses a drive cannot write its log unless it can write its witness.
+        wait_until("the witness is obstructed", lambda: succeeds(lambda: (a.state / "log-witness.json.new/obstacle").mkdir(parents=True)))
+        (a.state / "log-witness.json").unlink(missing_ok=True)
+        shutil.rmtree(a.drives[1])
+        is_writable = lambda: succeeds(lambda: a.client().put_object(Bucket="first", Key="new", Body=b"x"))
+        wait_until("the primary serves only reads", lambda: not is_writable() and a.is_ready() and not is_writable())
+        assert not succeeds(lambda: HTTP.open(f"{a.url}/health/primary"))
+
+
+def notifications():
+    events = []
+
+    class Receiver(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            events.extend(json.loads(self.rfile.read(int(self.headers["content-length"]))).get("Records", []))
+            self.send_response(204)
+            self.end_headers()
+
+        def log_message(self, *_):
+            pass
+
+    def processed():
+        """What a receiver that follows the guide makes of the events."""
+        last, names = "", []
+        for event in list(events):
+            if (sequencer := event["s3"]["object"]["sequencer"]) > last:
+                last = sequencer
+                names.append(event["s3"]["object"]["key"] or event["eventName"])
+        return names
+
+    with pair() as (a, b, _, home), http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as receiver:
+        in_background(receiver.serve_forever)
+        (home / "signing.key").write_text(os.urandom(16).hex())
+        a.cli(f"target add hook webhook http://127.0.0.1:{receiver.server_port}/ --secret-file {home}/signing.key")
+        rule = {"QueueArn": "arn:cairn:sqs::hook:queue", "Events": ["s3:ObjectCreated:*"]}
+        a.client().put_bucket_notification_configuration(Bucket="first", NotificationConfiguration={"QueueConfigurations": [rule]})
+        written = []
+
+        def write(site, count):
+            for _ in range(count):
+                written.append(str(len(written)))
+                site.client().put_object(Bucket="first", Key=written[-1], Body=b"x")
+
+        write(a, 500)
+        promote(b)
+        write(b, 20)
+        wait_until("all events are processed", lambda: len(events) >= len(written))
+        assert processed() == written, processed()
+        a.wait_for_standby()
+        b.__exit__()
+        a.standby("promote --force --yes")
+        written.append("cairn:Gap")
+        write(a, 3)
+        wait_until("the later events are processed", lambda: processed()[-1] == written[-1])
+        assert processed() == written, processed()[-9:]
+
+
+CASES = [switches_behind_haproxy, slow_link, restarted_firewall, anonymous_downloads, read_only_primary, notifications]
+
+for case in CASES:
+    if case.__name__ in sys.argv[2:] or not sys.argv[2:]:
+        report(case.__name__)
+        case()
