@@ -2,8 +2,9 @@
 
     target/tmp/clients/venv/bin/python -B benches/aging.py target/release/cairn [COMMITS [NODES]]
 
-A million commits are the default. The first tenth is compared with the last, after the log has reached its limit. Set TMPDIR to a
-tmpfs of 2 GiB: that avoids waiting for syncs, and checkpoints are more frequent on a small drive. Exits with 1 if anything grows by a quarter or more.
+A million commits are the default. The first tenth is compared with the last, after the log has reached its limit. Set TMPDIR to an
+ext4 loop device of 2 GiB that is mounted with nobarrier: that avoids waiting for syncs, and checkpoints are more frequent on a small drive.
+Use an idle machine, because other load can triple the CPU time. Exits with 1 if anything grows by a quarter or more.
 """
 
 import contextlib

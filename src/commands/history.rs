@@ -283,7 +283,7 @@ async fn undelete(UndeleteArgs { bucket, id, name, connection }: UndeleteArgs) -
         let text = format!(
             "Bucket {name} is back, empty and private.\n{state}{search}\
              To refill it: `cairn bucket rewind {name} --to TIME` (TIME is the one that you choose)\n\
-             If it was versioned, only a fork restores all versions with their ids: `cairn bucket fork {name} NEW --at TIME` (NEW is a new name, and TIME is as above)\n"
+             If it was versioned, only a fork restores all versions with their ids: `cairn bucket fork {name} {name}-restored --at TIME` (TIME is as above)\n"
         );
         return output::print(connection.json, &history, text);
     }
