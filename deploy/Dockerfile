@@ -6,10 +6,10 @@
 # The checks in tests/deploy read this file and carry out every instruction after `cargo build`.
 # The release workflow replaces the stage `build` with a directory, so that the image has the program that it has tested.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked --ignore-rust-version --bin cairn
+RUN cargo build --release --locked --bin cairn
 RUN deploy/assemble-image target/release/cairn /image
 
 FROM scratch AS minimal

@@ -24,7 +24,7 @@ jobs:
     timeout-minutes: 180
     # Debian, because Ubuntu has Chromium only as a snap. Privileged, because the full-disk tests mount filesystems.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5

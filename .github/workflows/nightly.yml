@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5
@@ -34,7 +34,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     env:
       # Release 0.3.0.
@@ -60,7 +60,7 @@ jobs:
           git config --global --add safe.directory "$PWD"
           git worktree add /tmp/earlier "$EARLIER_COMMIT"
           for directory in /tmp/earlier .; do
-            (cd "$directory" && cargo build --release --locked --ignore-rust-version --bin cairn)
+            (cd "$directory" && cargo build --release --locked --bin cairn)
           done
       - run: |
           export PATH="$PATH:/tmp/conda/bin"

@@ -51,7 +51,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     outputs:
       dist-linux-X64: ${{ steps.digests.outputs.dist-linux-X64 }}
@@ -105,8 +105,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+          python-version: "3.15"
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - run: |
           brew install bash coreutils gnu-tar
           printf '%s\n' "$(brew --prefix)"/opt/{coreutils,gnu-tar}/libexec/gnubin >>"$GITHUB_PATH"
@@ -136,7 +136,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - uses: actions/download-artifact@v5
         with:
           name: dist-${{ matrix.system }}-${{ runner.arch }}

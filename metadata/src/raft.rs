@@ -388,6 +388,7 @@ fn watch_leadership(
 ) -> Receiver<Leadership> {
     let (sender, receiver) = channel(Leadership::default());
     let mut metrics = raft.server_metrics();
+    let all_metrics = raft.metrics();
     let standalone = config.idle.is_enabled().then(|| raft.clone());
     let stopping = tasks.stopping();
     tasks.spawn(async move {
@@ -401,8 +402,7 @@ fn watch_leadership(
                 let members = metrics.membership_config.nodes().count();
                 Leadership { leader, node: member.map(|voter| voter.node), term, voters, members }
             };
-            // Stop openraft's timer while a standalone server leads alone, so that it can idle. The timer drives only elections
-            // and heartbeats.
+            // Stop openraft's heartbeat timer while a standalone server leads alone, so that it can idle.
             if let Some(raft) = &standalone {
                 raft.runtime_config().tick(now.leader.is_none() || now.members > 1);
             }
@@ -415,7 +415,11 @@ fn watch_leadership(
                 biased;
                 () = stopping.cancelled() => return,
                 changed = metrics.changed() => if changed.is_err() {
-                    failure.fail(NodeFailure::Raft("its task exited unexpectedly".into()));
+                    let cause = match &all_metrics.borrow_watched().running_state {
+                        Ok(()) => "its task exited unexpectedly".to_owned(),
+                        Err(fatal) => format!("its task exited unexpectedly: {fatal}"),
+                    };
+                    failure.fail(NodeFailure::Raft(cause));
                     return;
                 },
             }

@@ -184,7 +184,7 @@ impl Monitor {
         let mut checks = Checks::default();
         let mut ticks = tokio::time::interval(CHECK_INTERVAL.min(self.status.backup_interval));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for number in 1_u64.. {
+        for number in 1..u64::MAX {
             ticks.tick().await;
             if let Err(error) = Box::pin(self.check(number, &mut checks)).await {
                 tracing::warn!(%error, "cannot check the protections");

@@ -326,7 +326,7 @@ async fn contact_seeds(
     // Contact only a few seeds in each round, because a message to a machine that is down occupies the gossip transport until it
     // times out.
     const PER_ROUND: usize = 4;
-    for round in 0_usize.. {
+    for round in 0..usize::MAX {
         tokio::time::sleep(2 * GOSSIP_INTERVAL).await;
         let (members, mut unknown) = (members.borrow().clone(), seeds.addresses());
         let alive = members.with_liveness(Liveness::Alive).filter_map(|member| Some(member.info.as_ref()?.address));

@@ -10,7 +10,7 @@ pub struct Table(comfy_table::Table);
 impl Table {
     pub fn new(header: &[&str]) -> Self {
         let mut table = comfy_table::Table::new();
-        table.load_preset(presets::NOTHING).set_header(header);
+        table.load_style(presets::NOTHING).set_header(header);
         Self(table)
     }
 

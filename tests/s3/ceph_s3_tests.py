@@ -1,7 +1,7 @@
 """Runs ceph/s3-tests against new servers and records the result of each test.
 
     git clone https://github.com/ceph/s3-tests
-    cargo build --release --locked --ignore-rust-version --bin cairn
+    cargo build --release --locked --bin cairn
     python3 tests/s3/ceph_s3_tests.py PATH/TO/s3-tests [--compare tests/s3/ceph_s3_tests.tsv] [-k EXPRESSION]
 
 The tests are divided among `--jobs` servers. Each server is a `cairn dev` with its own directory, so concurrent tests do

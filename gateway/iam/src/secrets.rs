@@ -53,7 +53,7 @@ pub fn encrypt(key: &[u8; 32], associated_data: &[u8], plaintext: &[u8], entropy
     let mut nonce = [0; NONCE_BYTES];
     entropy.fill(&mut nonce);
     let encrypted = cipher(key)
-        .encrypt(XNonce::from_slice(&nonce), Payload { msg: plaintext, aad: associated_data })
+        .encrypt(&XNonce::from(nonce), Payload { msg: plaintext, aad: associated_data })
         .expect("encryption fails only for inputs above 256 GiB");
     [&[VERSION][..], &nonce, &encrypted].concat()
 }
@@ -65,13 +65,13 @@ pub fn decrypt(key: &[u8; 32], associated_data: &[u8], encrypted: &[u8]) -> Resu
         return Err(DecryptError::Newer(version));
     }
     let (nonce, ciphertext) =
-        rest.split_at_checked(NONCE_BYTES).filter(|_| version == VERSION).ok_or(DecryptError::Invalid)?;
-    let plaintext = cipher(key).decrypt(XNonce::from_slice(nonce), Payload { msg: ciphertext, aad: associated_data });
+        rest.split_first_chunk::<NONCE_BYTES>().filter(|_| version == VERSION).ok_or(DecryptError::Invalid)?;
+    let plaintext = cipher(key).decrypt(&XNonce::from(*nonce), Payload { msg: ciphertext, aad: associated_data });
     plaintext.map(Zeroizing::new).map_err(|_| DecryptError::Invalid)
 }
 
 fn cipher(key: &[u8; 32]) -> XChaCha20Poly1305 {
-    XChaCha20Poly1305::new(key.as_slice().into())
+    XChaCha20Poly1305::new(key.into())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -295,7 +295,7 @@ fn is_hoisted(name: &str) -> bool {
 fn hoist(pair: &Pair<'_>, headers: &HeaderMap) -> S3Result<(HeaderName, HeaderValue)> {
     let malformed = || s3_error!(InvalidArgument, "The parameter {} is not a valid header.", pair.name);
     let name = HeaderName::try_from(&*pair.name).map_err(|_| malformed())?;
-    let value = HeaderValue::try_from(&*pair.value).map_err(|_| malformed())?;
+    let value = HeaderValue::from_bytes(pair.value.as_bytes()).map_err(|_| malformed())?;
     // As with SigV4, the `Content-Type` that the signer chose takes precedence over the one that a browser sends.
     if name != header::CONTENT_TYPE && headers.contains_key(&name) && headers.get_all(&name).iter().ne([&value]) {
         return Err(s3_error!(InvalidArgument, "{name} was sent with two values."));

@@ -93,7 +93,9 @@ pub fn role(method: &Method, name: &str, value: &str) -> Role {
 
 fn is_digest_of_empty_body(name: &str, value: &str) -> bool {
     let is_digest = name == "content-md5" || checksum_headers::kind_of_header(name).is_some();
-    let (true, Ok(name), Ok(value)) = (is_digest, HeaderName::try_from(name), HeaderValue::try_from(value)) else {
+    let (true, Ok(name), Ok(value)) =
+        (is_digest, HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
+    else {
         return false;
     };
     checksum_headers::from_headers(&HeaderMap::from_iter([(name, value)]))

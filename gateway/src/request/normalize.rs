@@ -223,7 +223,7 @@ fn hoist(pair: &Pair<'_>, headers: &mut HeaderMap) -> S3Result<()> {
         s3_error!(InvalidArgument, "The parameter {} is not a valid header.", names::xml_text(pair.name.to_string()))
     };
     let name = HeaderName::try_from(&*pair.name).map_err(|_| malformed())?;
-    let value = HeaderValue::try_from(&*pair.value).map_err(|_| malformed())?;
+    let value = HeaderValue::from_bytes(pair.value.as_bytes()).map_err(|_| malformed())?;
     // A browser adds a default `Content-Type` header. If the query also has a content type, the query's value replaces it.
     if headers.insert(&name, value.clone()).is_some_and(|sent| sent != value && name != header::CONTENT_TYPE) {
         return Err(s3_error!(InvalidArgument, "{name} was sent with two values."));

@@ -190,7 +190,7 @@ fn add_cors_headers(rule: &CorsRule, origin: &str, headers: &mut HeaderMap) {
 
 /// The values are always valid: rules are validated when they are stored, and the origin came from a header.
 fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
-    if let Ok(value) = HeaderValue::try_from(value) {
+    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
         headers.insert(name, value);
     }
 }

@@ -72,7 +72,10 @@ fn header<'r>(response: &'r Response<Bytes>, name: &str) -> Option<&'r str> {
 }
 
 fn error_field(response: &Response<Bytes>, name: &str) -> Option<String> {
-    let document = Element::parse(Some(response.body()).filter(|_| !response.status().is_success())?)?;
+    if response.status().is_success() {
+        return None;
+    }
+    let document = Element::parse(response.body())?;
     document.text(name).map(str::to_owned)
 }
 

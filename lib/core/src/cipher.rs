@@ -40,10 +40,10 @@ impl DataKey {
     /// Encrypts or decrypts bytes that start at `offset` in an extent.
     pub fn apply(&self, extent: ExtentId, offset: u64, from: &[u8], to: &mut [u8]) {
         let key = Zeroizing::new(*blake3::keyed_hash(&self.0, &extent.to_bytes()).as_bytes());
-        let mut stream = Ctr128BE::<Aes256>::new(key.as_slice().into(), &[0u8; 16].into());
+        let mut stream = Ctr128BE::<Aes256>::new((&*key).into(), &[0u8; 16].into());
         stream.seek(offset);
         stream
-            .apply_keystream_b2b(from, to)
+            .try_apply_keystream_b2b(from, to)
             .expect("input and output have equal length, and an extent cannot exhaust the counter");
     }
 }

@@ -104,29 +104,35 @@ macro_rules! hex_id {
 
 hex_id!(
     /// A cluster: all nodes that share one log. 128 random bits, generated at bootstrap.
-    ClusterId(u128), "cluster"
+    ClusterId(u128),
+    "cluster"
 );
 hex_id!(
     /// A member process of the cluster. 64 random bits.
-    NodeId(u64), "node"
+    NodeId(u64),
+    "node"
 );
 hex_id!(
     /// A directory on one device: the unit of placement and failure. 64 random bits, stored in `drive.json`.
-    DriveId(u64), "drive"
+    DriveId(u64),
+    "drive"
 );
 hex_id!(
     /// One run of a gateway or repair daemon, registered in the log. 64 random bits, so that it is not reissued even
     /// after an operator rolls the log back.
-    SessionId(u64), "session"
+    SessionId(u64),
+    "session"
 );
 hex_id!(
     /// One incarnation of a bucket, derived from the log index and ordinal of the operation that created it. A
     /// recreated bucket has a new id.
-    BucketId(u64), "bucket"
+    BucketId(u64),
+    "bucket"
 );
 hex_id!(
     /// One start of the operation log on a set of drives. 64 random bits.
-    EpochId(u64), "epoch"
+    EpochId(u64),
+    "epoch"
 );
 
 /// A position in the operation log, which defines the order of all changes.

@@ -66,7 +66,8 @@ impl<'a> Signer<'a> {
     /// Like [`Request::unsigned`], with the headers of [`Self::sign`].
     pub fn build(self, origin: &str, request: Request<'_>, extra: &[(&str, String)], now: WallTime) -> Builder {
         let headers = self.sign(request, extra, now).into_iter();
-        headers.fold(request.unsigned(origin), |builder, (name, value)| builder.header(name, value))
+        // Pass bytes, because the conversion from text accepts only ASCII.
+        headers.fold(request.unsigned(origin), |builder, (name, value)| builder.header(name, value.as_bytes()))
     }
 
     /// Returns the headers that authenticate the request, including `extra`, whose names must be in lower case.

@@ -2,19 +2,36 @@
 //! including the id that this node had before it lost its log.
 
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
 use super::Raft;
 use super::format::Position;
 use super::message::{AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply, decode_append};
 use super::pieces::rejected;
+use super::type_config::{LogId, TypeConfig};
 use crate::peers::PeerError;
 use crate::wire::Message;
+
+/// The leader's commit position, limited to the entries that this member will have. `last` is the end of its log.
+///
+/// openraft remembers the position even if it refuses the request. If a majority has been restored from older copies, a later leader
+/// writes other entries, and openraft would then try to apply entries that this member has never had.
+fn commit_to_report(request: &AppendEntriesRequest<TypeConfig>, last: Option<Position>) -> Option<LogId> {
+    let index = |id: Option<LogId>| id.map(|id| id.index);
+    let own_end = last.map(|last| last.index);
+    if index(request.prev_log_id) > own_end {
+        return None;
+    }
+    let last_sent = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+    if index(request.leader_commit) <= own_end.max(index(last_sent)) { request.leader_commit } else { last_sent }
+}
 
 impl Raft {
     /// Handles AppendEntries and heartbeats. Responds once the entries are durable.
     pub(crate) async fn handle_append(&self, body: &Bytes) -> Result<Bytes, PeerError> {
-        let (to, request) = decode_append(body).map_err(rejected)?;
+        let (to, mut request) = decode_append(body).map_err(rejected)?;
         self.check_target(to)?;
         let term = request.vote.leader_id.term;
         let named =
@@ -25,6 +42,7 @@ impl Raft {
         if request.prev_log_id.is_some_and(|previous| self.guard.has_older_entry(term, previous.into())) {
             return Ok(AppendReply::Conflict.to_body());
         }
+        request.leader_commit = commit_to_report(&request, self.guard.bounds().last);
         let response = self.raft.append_entries(request).await.map_err(rejected)?;
         let reply = AppendReply::from(response);
         if !matches!(reply, AppendReply::HigherVote(_)) {
@@ -41,7 +59,7 @@ impl Raft {
         if !self.is_initialized().await.map_err(PeerError::Rejected)? {
             return Err(PeerError::Rejected("the member has no log yet and cannot vote".into()));
         }
-        let request = message.request();
+        let request = message.request(self.raft.server_metrics().borrow_watched().vote);
         let response = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         Ok(VoteReply::from(response.map_err(rejected)?).to_body())
     }

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 
 use super::format::{ENTRY_HEADER_BYTES, Position, StoredVote};
 use super::log_store::{frame, read_entry};
@@ -95,7 +97,7 @@ pub enum AppendReply {
     /// All entries are durable on the follower.
     #[n(0)]
     Done,
-    /// The entries up to this position are durable on the follower.
+    /// The entries up to this position are durable on the follower. Only earlier releases can send this.
     #[n(1)]
     UpTo(#[n(0)] Option<Position>),
     /// The follower does not have the previous entry.
@@ -109,24 +111,41 @@ impl Message for AppendReply {
     const WHAT: &'static str = "append response";
 }
 
-impl From<AppendEntriesResponse<TypeConfig>> for AppendReply {
-    fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::Done,
-            AppendEntriesResponse::PartialSuccess(last) => Self::UpTo(last.map(Position::from)),
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(StoredVote::from(&vote)),
+impl From<AppendResult<TypeConfig>> for AppendReply {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Done,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(StoredVote::from(&vote)),
         }
     }
 }
 
-impl From<AppendReply> for AppendEntriesResponse<TypeConfig> {
-    fn from(reply: AppendReply) -> Self {
-        match reply {
-            AppendReply::Done => Self::Success,
-            AppendReply::UpTo(last) => Self::PartialSuccess(last.map(LogId::from)),
-            AppendReply::Conflict => Self::Conflict,
-            AppendReply::HigherVote(vote) => Self::HigherVote(vote.into()),
+/// The positions that an append request covers.
+#[derive(Debug, Clone, Copy)]
+pub struct AppendSpan {
+    previous: Option<LogId>,
+    last: Option<LogId>,
+}
+
+impl AppendSpan {
+    pub fn of(request: &AppendEntriesRequest<TypeConfig>) -> Self {
+        let previous = request.prev_log_id;
+        Self { previous, last: request.entries.last().map(|entry| entry.log_id).or(previous) }
+    }
+}
+
+impl AppendReply {
+    /// Returns `None` if this cannot be the reply to a request that covers `span`.
+    pub fn result(self, span: AppendSpan) -> Option<AppendResult<TypeConfig>> {
+        match self {
+            Self::Done => Some(Ok(span.last)),
+            Self::UpTo(last) => {
+                let last = last.map(LogId::from);
+                (span.previous..=span.last).contains(&last).then_some(Ok(last))
+            }
+            Self::Conflict => Some(Err(AppendError::Conflict { log_id: span.previous?, hint: None })),
+            Self::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote.into()))),
         }
     }
 }
@@ -142,6 +161,9 @@ pub struct VoteMessage {
     /// Whether this election is part of a leadership transfer.
     #[n(3)]
     transfer: bool,
+    /// The vote of the leader that has requested that transfer. Release 0.3.0 does not send it.
+    #[n(4)]
+    transfer_from: Option<StoredVote>,
 }
 
 impl Message for VoteMessage {
@@ -151,12 +173,16 @@ impl Message for VoteMessage {
 impl VoteMessage {
     pub fn new(to: u64, request: &VoteRequest<TypeConfig>) -> Self {
         let last = request.last_log_id.map(Position::from);
-        Self { to, vote: StoredVote::from(&request.vote), last, transfer: request.leadership_transfer }
+        let transfer_from = request.leadership_transfer_from.as_ref().map(StoredVote::from);
+        Self { to, vote: StoredVote::from(&request.vote), last, transfer: transfer_from.is_some(), transfer_from }
     }
 
-    pub fn request(self) -> VoteRequest<TypeConfig> {
+    /// A transfer that names no leader counts as requested by the one that the receiver follows, which is `own_vote`.
+    pub fn request(self, own_vote: Vote) -> VoteRequest<TypeConfig> {
         let mut request = VoteRequest::new(self.vote.into(), self.last.map(LogId::from));
-        request.leadership_transfer = self.transfer;
+        if self.transfer {
+            request.leadership_transfer_from = Some(self.transfer_from.map_or(own_vote, Vote::from));
+        }
         request
     }
 }

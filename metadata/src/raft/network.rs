@@ -15,15 +15,15 @@ use cairn_oplog::OpLog;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::Instant;
 
 use super::format::StoredVote;
 use super::install::{SnapshotOffer, SnapshotOfferResponse};
-use super::message::{AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply, encode_append};
+use super::message::{AppendReply, AppendSpan, TransferMessage, TransferReply, VoteMessage, VoteReply, encode_append};
 use super::snapshot::RunSetSnapshot;
 use super::snapshot_transfer::Transfers;
 use super::type_config::{Snapshot, TypeConfig, Vote, Voter};
@@ -163,7 +163,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         // Work around openraft: after a member is restored from an older copy, its replication stream can wait for an entry that
         // has been purged, and then sends empty requests forever. If the entry is unreadable instead, the stream also blocks its
         // purge. Failing one request makes openraft restart the stream.
@@ -180,13 +180,14 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
             true => (PeerCall::Heartbeat, option.hard_ttl()),
             false => (PeerCall::Append, APPEND_TIMEOUT),
         };
+        let span = AppendSpan::of(&rpc);
         let body = encode_append(self.target, rpc);
         if call == PeerCall::Append {
             let mib = u32::try_from(body.len() >> 20).unwrap_or(u32::MAX);
             timeout += APPEND_TIMEOUT_PER_MIB.saturating_mul(mib);
         }
         let reply: AppendReply = self.call(call, body, RPCTypes::AppendEntries, timeout).await?;
-        Ok(reply.into())
+        reply.result(span).ok_or_else(|| Unreachable::from_string("the reply does not match the request").into())
     }
 
     async fn vote(

@@ -27,7 +27,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<EncodedBatch, u64, Voter>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Voter>;
+    type Payload = EntryPayload<EncodedBatch, Membership>;
     type Entry = openraft::Entry<Leader, Self::Payload>;
     // Seeded from our entropy source, so that elections in a simulation are reproducible. In production the seed comes
     // from the operating system.
@@ -48,9 +50,9 @@ type Leader = <LeaderId<u64, u64> as RaftLeaderId>::Committed;
 
 pub(super) type LogId = openraft::LogId<Leader>;
 pub type Membership = openraft::Membership<u64, Voter>;
-pub(super) type StoredMembership = openraft::StoredMembership<Leader, u64, Voter>;
-pub(super) type SnapshotMeta = openraft::SnapshotMeta<Leader, u64, Voter>;
-pub(super) type Snapshot = openraft::Snapshot<Leader, u64, Voter, RunSetSnapshot>;
+pub(super) type StoredMembership = openraft::StoredMembership<Leader, Membership>;
+pub(super) type SnapshotMeta = openraft::SnapshotMeta<Leader, Membership>;
+pub(super) type Snapshot = openraft::Snapshot<Leader, Membership, RunSetSnapshot>;
 pub type Entry = <TypeConfig as RaftTypeConfig>::Entry;
 pub type Vote = <TypeConfig as RaftTypeConfig>::Vote;
 

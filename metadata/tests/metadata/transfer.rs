@@ -177,7 +177,7 @@ fn transfer_converges_while_writes_purge_the_log_past_the_offer() {
         let machine = add_member(cluster, &client).await;
         let node = cluster.node(machine);
         let writes = async {
-            for value in 0.. {
+            for value in 0..u64::MAX {
                 client.propose((0..50).map(|n| write(&format!("hot{n}"), value)).collect()).await.unwrap();
                 sleep(Duration::from_millis(100)).await;
             }

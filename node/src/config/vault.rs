@@ -71,7 +71,7 @@ impl VaultConfig {
         require(self.default_key.as_deref().is_none_or(is_path_segment), "default_key: not a valid key name")?;
         let seconds = self.cache_seconds.unwrap_or(CACHE_SECONDS_DEFAULT);
         require(seconds <= CACHE_SECONDS_MAX, "cache_seconds: at most 3600")?;
-        let namespace = self.namespace.as_deref().map(HeaderValue::from_str).transpose();
+        let namespace = self.namespace.as_deref().map(|text| HeaderValue::from_bytes(text.as_bytes())).transpose();
         let namespace = namespace.map_err(|_| VaultConfigError::Invalid("namespace: not a valid name"))?;
         let fixed = self.token.as_ref().map_or_else(|| std::env::var(TOKEN_VARIABLE), |it| Ok(it.expose().to_owned()));
         let token = match (&self.token_file, fixed) {
@@ -108,7 +108,7 @@ impl Token {
                 text
             }
         };
-        let header = HeaderValue::from_str(text.trim()).ok().filter(|header| !header.is_empty());
+        let header = HeaderValue::from_bytes(text.trim().as_bytes()).ok().filter(|header| !header.is_empty());
         let mut header = header.ok_or_else(|| unavailable("the Vault token is empty or malformed"))?;
         header.set_sensitive(true);
         Ok(header)

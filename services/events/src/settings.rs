@@ -51,7 +51,7 @@ impl TargetSettings {
         require(self.url.len() <= URL_BYTES_MAX, "the URL is longer than 1024 bytes")?;
         require(!authority.contains('@'), "the URL must not contain credentials; give them separately")?;
         require((1..=BATCH_SIZE_MAX.into()).contains(&self.batch_size()), "the batch size must be from 1 to 1000")?;
-        let is_header_value = |text: &String| HeaderValue::from_str(text).is_ok();
+        let is_header_value = |text: &String| HeaderValue::from_bytes(text.as_bytes()).is_ok();
         require(self.token.iter().all(is_header_value), "the token contains a control character")?;
         let unused = match kind {
             TargetKind::Webhook => vec![("user", &self.user), ("region", &self.region), ("SASL mechanism", &self.sasl)],

@@ -132,7 +132,7 @@ impl Router {
 
     fn deliver_delayed(&self, queue: &mpsc::Receiver<(Instant, Vec<u8>)>) {
         let mut waiting: BTreeMap<(Instant, u64), Vec<u8>> = BTreeMap::new();
-        for sequence in 0.. {
+        for sequence in 0..u64::MAX {
             while let Some(due) = waiting.first_entry().filter(|first| first.key().0 <= Instant::now()) {
                 self.deliver(&due.remove());
             }

@@ -44,8 +44,10 @@ def test_clients_read_other_format_versions(lake, writer, version):
 def test_duckdb_transaction_changes_both_tables_or_neither(lake):
     client = DuckDB(lake)
     other = PyIceberg(lake)
-    client.create(1)
-    client.create(1, "sales.items")
+    # DuckDB would otherwise repeat the refused commit, and succeed.
+    no_retries = {"commit.retry.num-retries": "0"}
+    client.create(1, properties=no_retries)
+    client.create(1, "sales.items", no_retries)
 
     def begin(row_id):
         client.sql("BEGIN")

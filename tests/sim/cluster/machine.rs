@@ -429,7 +429,7 @@ impl Machine {
         let result = tokio::select! {
             biased;
             () = power.wait_until_off() => None,
-            result = Box::pin(command(&env, options)) => Some(result).filter(|_| !power.is_off()),
+            result = Box::pin(command(&env, options)) => (!power.is_off()).then_some(result),
         };
         // Cut the power, to check that everything that the command reported as done is durable.
         self.cut_power();

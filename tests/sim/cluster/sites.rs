@@ -84,7 +84,8 @@ async fn round_trips(s3: &Client, method: &str, class: &str, bytes: usize) -> [f
         let (status, _, body) = s3.request(MixRequest { method, path, query: "", headers, body, key: None }).await;
         assert!(status == 200 && (method == "PUT" || body == vec![7; bytes]), "{method} {path}: {status}");
         times.push(started.elapsed());
-        sleep(Duration::from_millis(37)).await;
+        // With equal pauses, every request can meet the same phase of the heartbeats.
+        sleep(Duration::from_millis(37 + 11 * key)).await;
     }
     times.sort_unstable();
     [times[0], times[times.len() / 2]].map(|time| time.div_duration_f64(ROUND_TRIP))

@@ -73,7 +73,8 @@ async fn deliver(
     sleep(delay).await;
     let (head, body) =
         timeout(Duration::from_secs(20), gateway.handle(request.map(Full::new))).await.ok()?.into_parts();
-    Some(http::Response::from_parts(head, body.collect().await.ok()?.to_bytes())).filter(|_| !power.is_off())
+    let response = http::Response::from_parts(head, body.collect().await.ok()?.to_bytes());
+    (!power.is_off()).then_some(response)
 }
 
 impl S3Transport for Link {

@@ -53,7 +53,7 @@ impl Executable {
 pub fn build(arguments: &[String]) -> io::Result<Option<Vec<Executable>>> {
     let runner = format!("target.'cfg(all())'.runner = [{:?}, {DESCRIBE:?}]", std::env::current_exe()?);
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(["test", "--locked", "--ignore-rust-version", "--no-default-features", "--config", &runner]);
+    command.args(["test", "--locked", "--no-default-features", "--config", &runner]);
     // `cargo run` has set these for this program. Some build scripts watch them, and would recompile what `cargo dev` has built.
     for (name, _) in std::env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {

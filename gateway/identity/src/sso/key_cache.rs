@@ -254,7 +254,7 @@ impl Fetch {
     async fn get(&self, client: &HttpClient, uri: &Uri, is_issuer: bool) -> Result<Response<Bytes>, FetchError> {
         let mut request = Request::get(uri).header(header::USER_AGENT, "cairn");
         if let Some(token) = self.bearer_token.as_ref().filter(|_| is_issuer) {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.as_str()));
+            request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.as_str()).into_bytes());
         }
         let request = request.body(Bytes::new())?;
         match client.send(request, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX).await {

@@ -210,7 +210,7 @@ impl RawMember {
             ..PutObjectInput::default()
         })?;
         let is_header = |(name, value): &(String, String)| {
-            HeaderName::try_from(name).is_ok() && HeaderValue::from_str(value).is_ok()
+            HeaderName::try_from(name).is_ok() && HeaderValue::from_bytes(value.as_bytes()).is_ok()
         };
         if !object_headers.metadata.iter().all(is_header) {
             return Err(s3_error!(InvalidArgument, "Metadata must be valid as HTTP headers."));

@@ -57,7 +57,7 @@ pub fn copy_source(bucket: &str, key: &str, version: Option<&str>) -> String {
 
 /// Builds the headers of the S3 request that is equivalent to a member of the group.
 pub fn headers<const N: usize>(values: [(&'static str, Option<&str>); N]) -> S3Result<HeaderMap> {
-    let header = |(name, value): (&'static str, &str)| match HeaderValue::from_str(value) {
+    let header = |(name, value): (&'static str, &str)| match HeaderValue::from_bytes(value.as_bytes()) {
         Ok(value) => Ok((HeaderName::from_static(name), value)),
         Err(_) => Err(s3_error!(InvalidArgument, "The value for {name} has a control character.")),
     };

@@ -78,7 +78,7 @@ pub fn from_s3(rule: CORSRule) -> S3Result<CorsRule> {
         }
     }
     let is_name = |name: &str| HeaderName::try_from(name).is_ok();
-    let valid = allowed_origins.iter().all(|origin| HeaderValue::try_from(origin.as_str()).is_ok())
+    let valid = allowed_origins.iter().all(|origin| HeaderValue::from_bytes(origin.as_bytes()).is_ok())
         && headers.iter().all(|name| is_name(&name.replace('*', "x")))
         && exposed.iter().all(|name| is_name(name));
     if !valid {

@@ -196,5 +196,5 @@ fn rule_to_s3(rule: RoutingRule) -> S3Rule {
 }
 
 pub fn location(text: &str) -> Option<HeaderValue> {
-    HeaderValue::try_from(text).ok()
+    HeaderValue::from_bytes(text.as_bytes()).ok()
 }

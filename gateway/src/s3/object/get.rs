@@ -190,7 +190,7 @@ fn response_overrides(
     let parameters = parameters.into_iter().filter_map(|(name, text)| Some((name, text?)));
     let mut overrides = HeaderMap::new();
     for (name, text) in texts.into_iter().flat_map(NonAsciiHeaders::iter).chain(parameters) {
-        let value = HeaderValue::try_from(text)
+        let value = HeaderValue::from_bytes(text.as_bytes())
             .map_err(|_| s3_error!(InvalidRequest, "response-{name} is not a valid header value."))?;
         overrides.insert(name, value);
     }

@@ -64,7 +64,7 @@ impl ResponseHeaders {
     /// Separate from [`Self::text`], so that the common `None` case costs no call.
     #[inline(never)]
     fn insert(&mut self, name: HeaderName, text: &str) -> S3Result<()> {
-        self.0.insert(name, HeaderValue::try_from(text).map_err(S3Error::internal_error)?);
+        self.0.insert(name, HeaderValue::from_bytes(text.as_bytes()).map_err(S3Error::internal_error)?);
         Ok(())
     }
 

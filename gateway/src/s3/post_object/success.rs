@@ -26,7 +26,7 @@ pub fn respond(mut response: HttpResponse, form: &Form, created: &CreatedObject<
         response.headers_mut().insert(LOCATION, page);
         return response;
     }
-    if let Ok(location) = HeaderValue::try_from(created.location) {
+    if let Ok(location) = HeaderValue::from_bytes(created.location.as_bytes()) {
         response.headers_mut().insert(LOCATION, location);
     }
     *response.status_mut() = match form.field("success_action_status") {
@@ -49,7 +49,7 @@ fn redirect(form: &Form, created: &CreatedObject<'_>, etag: &str) -> Option<Head
     uri.scheme_str().filter(|scheme| matches!(*scheme, "http" | "https"))?;
     let separator = if uri.query().is_some() { '&' } else { '?' };
     let [bucket, key, etag] = [created.bucket, created.key, etag].map(url_encoding::encode);
-    HeaderValue::try_from(format!("{page}{separator}bucket={bucket}&key={key}&etag={etag}")).ok()
+    HeaderValue::from_bytes(format!("{page}{separator}bucket={bucket}&key={key}&etag={etag}").as_bytes()).ok()
 }
 
 fn document(created: &CreatedObject<'_>, etag: &str) -> Vec<u8> {

@@ -147,7 +147,7 @@ impl RequestBuilder<'_> {
         let uri = format!("http://{}{}{query}", self.http.host, self.path);
         let mut request = Request::builder().method(self.method).uri(uri);
         for (name, value) in headers {
-            request = request.header(name, value);
+            request = request.header(name, value.as_bytes());
         }
         (request, signature)
     }

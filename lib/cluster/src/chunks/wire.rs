@@ -147,15 +147,13 @@ pub(super) fn encode_stats(stats: &[ChunkStat]) -> Bytes {
 }
 
 pub(super) fn decode_stats(bytes: &[u8]) -> Result<Vec<ChunkStat>, Malformed> {
-    if !bytes.len().is_multiple_of(STAT_BYTES) {
-        return Err(Malformed("listing"));
-    }
-    let stat = |bytes: &[u8]| {
+    let (stats, []) = bytes.as_chunks() else { return Err(Malformed("listing")) };
+    let stat = |bytes: &[u8; STAT_BYTES]| {
         let stored = bytes[ChunkName::BYTES..].try_into().ok()?;
         let name = ChunkName::from_slice(&bytes[..ChunkName::BYTES])?;
         Some(ChunkStat { name, stored_bytes: u64::from_be_bytes(stored) })
     };
-    bytes.chunks_exact(STAT_BYTES).map(stat).collect::<Option<_>>().ok_or(Malformed("listing"))
+    stats.iter().map(stat).collect::<Option<_>>().ok_or(Malformed("listing"))
 }
 
 /// A drive's health, with a sequence number so that the client can discard reports that arrive out of order.

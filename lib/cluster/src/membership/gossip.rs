@@ -148,11 +148,11 @@ fn encode_hex(info: &NodeInfo) -> Result<String, NodeInfoTooLong> {
 
 fn decode_hex(text: &str) -> Option<NodeInfo> {
     let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
-    let pair = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
+    let pair = |pair: &[u8; 2]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
     if !text.len().is_multiple_of(2) || text.len() > 2 * super::NODE_INFO_BYTES_MAX {
         return None;
     }
-    let bytes: Option<Vec<u8>> = text.as_bytes().chunks_exact(2).map(pair).collect();
+    let bytes: Option<Vec<u8>> = text.as_bytes().as_chunks().0.iter().map(pair).collect();
     NodeInfo::decode(&bytes?)
 }
 

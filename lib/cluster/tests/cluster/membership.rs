@@ -268,6 +268,9 @@ async fn trace(seed: u64) -> String {
             }
         }
     }
+    // A running node can be a suspect at any moment while the faults last.
+    network.set_faults(Faults::default());
+    sleep(10 * SECOND).await;
     for member in &members {
         assert_eq!(member.liveness_of(NodeId(4)), Liveness::Dead, "seed {seed}");
         assert_eq!(member.membership.members().with_liveness(Liveness::Alive).count(), 2, "seed {seed}");

@@ -155,7 +155,7 @@ impl HedgePolicy {
         if responses.is_multiple_of(RESPONSES_PER_TOKEN) {
             let more = |tokens: u64| (tokens < TOKENS_MAX).then_some(tokens + 1);
             // An error only means that there are already `TOKENS_MAX` tokens.
-            let _full = self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+            let _full = self.tokens.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         }
         let rounds = || self.drives.read().len().div_ceil(DRIVES_PER_UPDATE) as u64;
         if responses.is_multiple_of(RESPONSES_PER_UPDATE) && (responses / RESPONSES_PER_UPDATE).is_multiple_of(rounds())
@@ -184,7 +184,7 @@ impl HedgePolicy {
 
     pub fn try_take_token(&self) -> bool {
         let less = |tokens: u64| tokens.checked_sub(1);
-        self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        self.tokens.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
     fn of(&self, drive: DriveId) -> Arc<DriveLatency> {

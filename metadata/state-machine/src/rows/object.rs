@@ -34,11 +34,8 @@ impl fmt::Display for Etag {
     /// Formats the ETag without quotes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A listing formats 1,000 ETags. Formatting byte by byte would take a tenth of its time.
-        let mut digits = [0; 32];
-        for (pair, byte) in digits.chunks_exact_mut(2).zip(self.md5) {
-            pair.copy_from_slice(&[byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]));
-        }
-        f.write_str(str::from_utf8(&digits).expect("hexadecimal digits are ASCII"))?;
+        let digits = self.md5.map(|byte| [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]));
+        f.write_str(str::from_utf8(digits.as_flattened()).expect("hexadecimal digits are ASCII"))?;
         self.parts.map_or(Ok(()), |parts| write!(f, "-{parts}"))
     }
 }

@@ -90,7 +90,7 @@ impl Model {
         let (tokens, site) = (pair.sites[1 - at].tokens, &mut pair.sites[at]);
         if !is_lost {
             site.tokens = Tokens { previous: None, ..tokens };
-            site.equal_to = Some(peer.state).filter(|_| is_current && own.state.role == Candidate);
+            site.equal_to = (is_current && own.state.role == Candidate).then_some(peer.state);
         }
         if !is_lost && is_current && differs {
             let base = base.map(|(_, local, peer)| Base {

@@ -82,7 +82,7 @@ pub(crate) async fn send(
 ) -> Result<(), TargetError> {
     let mut request = request.header(USER_AGENT, concat!("cairn/", env!("CARGO_PKG_VERSION")));
     if let Some(token) = token {
-        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes());
     }
     let request = request.body(body).map_err(TargetError::invalid)?;
     let response = http.send(request, TIMEOUT, RESPONSE_BYTES_MAX).await.map_err(TargetError::unavailable)?;

@@ -57,7 +57,10 @@ impl Drives {
 
     /// In filesystem mode, MinIO holds a shared lock on `format.json`.
     fn describe_lock(&self) -> Option<String> {
-        let drive = Some(&self.sets[0].drives[0]).filter(|_| self.layout.kind == Kind::Filesystem)?;
+        if self.layout.kind != Kind::Filesystem {
+            return None;
+        }
+        let drive = &self.sets[0].drives[0];
         let file = drive.require(SYSTEM_DIRECTORY, "", |system| system.file(FORMAT_FILE)).ok()??;
         for _ in 0..LOCK_ATTEMPTS {
             let Err(TryLockError::WouldBlock) = file.try_lock() else { return None };

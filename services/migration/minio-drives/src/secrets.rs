@@ -11,7 +11,6 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use chacha20::cipher::consts::U10;
 use ring::aead::{AES_256_GCM, CHACHA20_POLY1305};
 use ring::hmac;
 use serde_json::Value;
@@ -122,7 +121,9 @@ impl KmsKey {
         let (rest, nonce) = sealed.split_last_chunk_mut::<12>()?;
         let (ciphertext, iv) = rest.split_last_chunk_mut::<16>()?;
         let (cipher, key) = match json["aead"] == "ChaCha20Poly1305" {
-            true => (&CHACHA20_POLY1305, secret(&chacha20::hchacha::<U10>((&*self.key).into(), (&*iv).into()))?),
+            true => {
+                (&CHACHA20_POLY1305, secret(&chacha20::hchacha::<chacha20::R20>((&*self.key).into(), (&*iv).into()))?)
+            }
             false => (&AES_256_GCM, derive(&self.key, iv)),
         };
         secret(dare::open_aead(cipher, &*key, nonce, encode_context(context).as_bytes(), ciphertext)?)

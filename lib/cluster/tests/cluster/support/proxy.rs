@@ -3,11 +3,15 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
+use cairn_cluster::handshake::HANDSHAKE_BYTES;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::loopback;
+
+/// The hello, and the confirmation that follows the server's welcome.
+const CLIENT_HANDSHAKE_BYTES: usize = HANDSHAKE_BYTES + 32;
 
 /// Forwards bytes, records both directions and optionally modifies them.
 pub struct Proxy {
@@ -50,7 +54,11 @@ async fn forward(
 ) {
     let mut passed = 0;
     let mut buffer = vec![0; 64 * 1024];
-    while let Ok(length @ 1..) = from.read(&mut buffer).await {
+    loop {
+        // TCP may join the end of the client's handshake with its first request. Pass them to `change` separately.
+        let is_handshake = direction == 0 && passed < CLIENT_HANDSHAKE_BYTES;
+        let limit = if is_handshake { CLIENT_HANDSHAKE_BYTES - passed } else { buffer.len() };
+        let Ok(length @ 1..) = from.read(&mut buffer[..limit]).await else { break };
         let mut bytes = buffer[..length].to_vec();
         record.lock().unwrap()[direction].extend_from_slice(&bytes);
         let on = change(direction, passed, &mut bytes);

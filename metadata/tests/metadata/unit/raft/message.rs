@@ -3,12 +3,12 @@
 use cairn_metadata::raft::format::{ENTRY_HEADER_BYTES, EntryKind, Position, begin_entry, finish_entry};
 use cairn_metadata::raft::log_store::frame;
 use cairn_metadata::raft::message::{
-    AppendReply, TransferMessage, VoteMessage, VoteReply, decode_append, encode_append,
+    AppendReply, AppendSpan, TransferMessage, VoteMessage, VoteReply, decode_append, encode_append,
 };
 use cairn_metadata::raft::type_config::{EncodedBatch, Entry, Membership, TypeConfig, Vote, Voter};
 use cairn_metadata::wire::Message;
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 
 fn at(term: u64, index: u64) -> Position {
     Position { term, index }
@@ -89,24 +89,38 @@ fn vote_transfer_and_reply_messages_round_trip() {
     let votes = [Vote::new(4, 2), Vote::new_committed(4, 2)];
     for vote in votes {
         let mut vote_request = VoteRequest::new(vote, Some(at(3, 8).into()));
-        vote_request.leadership_transfer = true;
+        vote_request.leadership_transfer_from = Some(Vote::new_committed(3, 1));
         let read = VoteMessage::from_body(&VoteMessage::new(9, &vote_request).to_body()).unwrap();
-        assert_eq!((read.to, read.request()), (9, vote_request));
+        assert_eq!((read.to, read.request(Vote::new_committed(3, 7))), (9, vote_request));
         let vote_response = VoteResponse::new(vote, Some(at(3, 8).into()), true);
         let read = VoteReply::from_body(&VoteReply::from(vote_response.clone()).to_body()).unwrap();
         assert_eq!(VoteResponse::from(read), vote_response);
         let transfer = TransferLeaderRequest::new(vote, 7, None);
         let read = TransferMessage::from_body(&TransferMessage::new(9, &transfer).to_body()).unwrap();
         assert_eq!((read.to, read.request()), (9, transfer));
-        for reply in [
-            AppendEntriesResponse::Success,
-            AppendEntriesResponse::PartialSuccess(Some(at(1, 1).into())),
-            AppendEntriesResponse::PartialSuccess(None),
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(vote),
-        ] {
-            let read = AppendReply::from_body(&AppendReply::from(reply.clone()).to_body()).unwrap();
-            assert_eq!(AppendEntriesResponse::from(read), reply);
-        }
     }
+}
+
+#[test]
+fn append_reply_is_read_against_its_request() {
+    let (vote, entry) = (Vote::new_committed(4, 2), Entry { log_id: at(4, 6).into(), payload: EntryPayload::Blank });
+    let request =
+        AppendEntriesRequest { vote, prev_log_id: Some(at(3, 5).into()), entries: vec![entry], leader_commit: None };
+    let span = AppendSpan::of(&request);
+    let conflict = AppendError::Conflict { log_id: at(3, 5).into(), hint: None };
+    for result in [Ok(Some(at(4, 6).into())), Err(conflict), Err(AppendError::HigherVote(vote))] {
+        let read = AppendReply::from_body(&AppendReply::from(result.clone()).to_body()).unwrap();
+        assert_eq!(read.result(span), Some(result));
+    }
+    assert_eq!(AppendReply::UpTo(Some(at(3, 5))).result(span), Some(Ok(Some(at(3, 5).into()))));
+    assert_eq!(AppendReply::UpTo(Some(at(4, 7))).result(span), None);
+    assert_eq!(AppendReply::UpTo(None).result(span), None);
+}
+
+#[test]
+fn transfer_by_release_0_3_overrides_the_lease_of_the_current_leader() {
+    // Member 9, a vote for member 2 in term 4, no last position, and the flag of a transfer.
+    let message: VoteMessage = minicbor::decode(&[0x84, 9, 0x83, 4, 2, 0xf4, 0xf6, 0xf5]).unwrap();
+    let leader = Vote::new_committed(3, 1);
+    assert_eq!(message.request(leader).leadership_transfer_from, Some(leader));
 }
