@@ -184,7 +184,7 @@ def test_replayed_callback_is_refused(server, new_tab):
 def test_canceled_login_and_unmapped_user_are_refused(server, new_tab):
     configure(server)
     tab = begin(new_tab())
-    tab.button("Deny").click()
+    tab.button("Deny access").click()
     expect_refusal(tab, "canceled")
     expect_refusal(log_in(tab, "mallory", groups=["guests"]), "groups is mapped")
 
