@@ -103,7 +103,7 @@ impl From<IdentityError> for AdminError {
             E::AlreadyExists(_) | E::InUse(_) | E::LimitExceeded(_) => ErrorCode::Conflict,
             E::Invalid(_) | E::MalformedPolicy(_) | E::TokenTooLarge(_) => ErrorCode::InvalidRequest,
             E::Full => ErrorCode::InsufficientStorage,
-            E::Busy | E::Read(_) | E::Propose(_) | E::Rows(_) => ErrorCode::Unavailable,
+            E::Busy | E::SwitchingSites | E::Read(_) | E::Propose(_) | E::Rows(_) => ErrorCode::Unavailable,
         };
         Self(ApiError::new(code, error))
     }

@@ -258,7 +258,20 @@ def notifications():
         assert processed() == written, processed()[-9:]
 
 
-CASES = [switches_behind_haproxy, slow_link, restarted_firewall, anonymous_downloads, read_only_primary, notifications]
+def iam_write_after_a_switch():
+    with pair() as (a, b, _, _):
+        promote(b)
+        started = time.monotonic()
+        try:
+            a.client("iam").create_user(UserName="late")
+        except ClientError as error:
+            assert error.response["Error"]["Code"] == "ServiceUnavailable", error
+        else:
+            raise AssertionError("the former primary accepted a write")
+        assert time.monotonic() - started >= 3, "the error must be delayed, so that retries outlast a load balancer's checks"
+
+
+CASES = [switches_behind_haproxy, iam_write_after_a_switch, slow_link, restarted_firewall, anonymous_downloads, read_only_primary, notifications]
 
 for case in CASES:
     if case.__name__ in sys.argv[2:] or not sys.argv[2:]:

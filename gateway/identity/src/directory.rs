@@ -22,6 +22,7 @@ use cairn_metadata::{Client, View};
 use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::identity::{EntityId, EntityKind};
+use cairn_state_machine::rows::standby::SWITCH_DELAY;
 use cairn_state_machine::{Operation, Outcome, Rejection};
 
 pub use self::entities::Page;
@@ -162,6 +163,10 @@ impl Directory {
             let Some(operation) = access.into_operation()? else { return Ok(()) };
             match self.client.propose(vec![operation]).await?.pop().expect("each operation has one outcome") {
                 Outcome::Rejected(Rejection::AuthorizationChanged | Rejection::Conflict) => {}
+                Outcome::Rejected(Rejection::SwitchingSites) => {
+                    tokio::time::sleep(SWITCH_DELAY).await;
+                    return Err(IdentityError::SwitchingSites);
+                }
                 Outcome::Rejected(rejection) => return Err(rejection.into()),
                 _ => return Ok(()),
             }

@@ -34,6 +34,8 @@ pub enum IdentityError {
     Busy,
     #[error("the metadata drives of a node are full")]
     Full,
+    #[error("{}; try again", Rejection::SwitchingSites)]
+    SwitchingSites,
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The change may have been applied.
@@ -55,6 +57,7 @@ impl From<Rejection> for IdentityError {
             Rejection::EntityInUse { .. } | Rejection::LastRootKey => Self::InUse(rejection.to_string()),
             Rejection::LimitExceeded { .. } | Rejection::TooLarge => Self::LimitExceeded(rejection.to_string()),
             Rejection::NotPrimary(_) => Self::Invalid(rejection.to_string()),
+            Rejection::SwitchingSites => Self::SwitchingSites,
             Rejection::InsufficientCapacity => Self::Full,
             Rejection::Malformed { reason } => Self::Invalid(reason),
             _ => Self::Busy,

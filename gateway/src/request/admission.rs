@@ -1,12 +1,11 @@
 //! Admission of an S3 request, before its body is read: authentication, validation, authorization and rate limits, in this order.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_iam::PrincipalKind;
 use cairn_objects::{ObjectError, transfer};
 use cairn_state_machine::Rejection;
-use cairn_state_machine::rows::standby::Site;
+use cairn_state_machine::rows::standby::{SWITCH_DELAY, Site};
 use http::{HeaderMap, Method, Uri};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
@@ -45,10 +44,6 @@ fn reject_response_overrides(uri: &Uri) -> S3Result<()> {
     }
     Ok(())
 }
-
-/// How long a write waits for its error during a planned switch. With this, three attempts outlast the health checks of a load
-/// balancer, however short the client's own pauses are.
-const SWITCH_DELAY: Duration = Duration::from_secs(3);
 
 /// Fails if this site does not accept writes. The state machine checks that too, but failing early saves the client from sending
 /// its body.

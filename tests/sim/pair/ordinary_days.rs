@@ -9,8 +9,8 @@ use cairn_core::{Clock, WallTime};
 use cairn_objects::MasterKeys;
 use cairn_standby::protocol::{NO_REQUEST, PairKey, Request, Response};
 use cairn_state_machine::operation::IdentityChange;
-use cairn_state_machine::rows::identity::{Entity, EntityId, EntityRow};
-use cairn_state_machine::{Operation, Outcome, Row};
+use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityRow, ManagedPolicy};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use cairn_test_support::faulty_fs::FaultyFs;
 use serde_json::{Value, json};
 
@@ -34,6 +34,14 @@ impl Pair {
     async fn remove_key(&self, user: &Client) {
         let removal = json!({ "access_key": user.credentials.access_key, "action": "remove" });
         admin(&self.client(A), "keys/change", removal).await.unwrap();
+    }
+
+    async fn change_identity(&self, change: IdentityChange) -> Outcome {
+        self.sites[A].log().propose(vec![Operation::Identity(vec![change])]).await.unwrap().remove(0)
+    }
+
+    fn entity(&self, at: usize, id: EntityId) -> Option<Entity> {
+        EntityRow::get(&self.sites[at].log().read_stale(), &id).unwrap().map(|row| row.entity)
     }
 
     /// Returns while the object is on its way, which it is for more than ten seconds.
@@ -139,6 +147,105 @@ fn grant_does_not_reach_objects_that_were_deleted_before_it() {
         ok(&pair.client(B), "DELETE /first?policy=", &[], "").await;
         get(&user, "/first/a").await.unwrap();
         assert!(!pair.has_lapse(B).await);
+    });
+}
+
+#[test]
+fn bucket_that_is_closed_and_reopened_during_a_round_does_not_expose_a_deleted_object() {
+    story(async |pair| {
+        let (a, user) = (pair.client(A), pair.add_user("reader").await);
+        pair.begin_slow_upload().await;
+        ok(&a, "PUT /first?policy=", &[], DENY_A).await;
+        wait(3).await;
+        ok(&a, "DELETE /first/a", &[], "").await;
+        ok(&a, "PUT /first/later", &[], vec![2; 8 << 20]).await;
+        ok(&a, "DELETE /first?policy=", &[], "").await;
+        wait(2).await;
+        assert_eq!(get(&pair.client(B), "/first/large").await, Err(404), "the first round must still be running");
+        while get(&user, "/first/later").await.is_err() {
+            assert!(get(&user, "/first/a").await.is_err());
+            assert!(pair.sites[B].status().await.lag_seconds < 400);
+            wait(1).await;
+        }
+    });
+}
+
+#[test]
+fn bucket_that_is_undeleted_at_a_former_standby_serves_its_users() {
+    story(async |pair| {
+        let (a, user) = (pair.client(A), pair.add_user("writer").await);
+        ok(&a, "DELETE /first/a", &[], "").await;
+        ok(&a, "DELETE /first", &[], "").await;
+        wait(10).await;
+        pair.run(B, "promote", json!({})).await.unwrap();
+        admin(&pair.sites[B].own(), "history/undelete", json!({ "bucket": "first" })).await.unwrap();
+        ok(&user, "PUT /first/b", &[], "b").await;
+        assert!(pair.sites[B].status().await.owner_only.is_empty());
+    });
+}
+
+fn large_policy(account: EntityId, number: u64) -> (EntityId, IdentityChange) {
+    let policy = ManagedPolicy::new(" ".repeat(150_000), r#"{"Statement": []}"#.into(), WallTime(1));
+    let entity = Entity::new(account, format!("large-{number}"), Detail::Policy(policy));
+    let id = EntityId((1 << 63) + number);
+    (id, IdentityChange::Create(id, Box::new(entity), WallTime(1)))
+}
+
+#[test]
+fn user_with_many_large_policies_is_copied() {
+    story(async |pair| {
+        let (id, mut user) = (EntityId(u64::MAX), Entity::new(EntityId::DEFAULT_ACCOUNT, "busy", Detail::User));
+        pair.cut(true);
+        assert_eq!(
+            pair.change_identity(IdentityChange::Create(id, Box::new(user.clone()), WallTime(1))).await,
+            Outcome::Done
+        );
+        for number in 0..10 {
+            let (policy, create) = large_policy(user.account, number);
+            user.attached_policies.push(policy);
+            for change in [create, IdentityChange::Update(id, Box::new(user.clone()))] {
+                assert_eq!(pair.change_identity(change).await, Outcome::Done);
+            }
+        }
+        pair.cut(false);
+        wait(40).await;
+        assert_eq!(pair.entity(B, id), Some(user));
+    });
+}
+
+#[test]
+fn account_at_its_limit_can_replace_a_policy() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    story(async |pair| {
+        let (account, id) = (EntityId(100_000_000_000), EntityId(u64::MAX));
+        let create = |id, entity| IdentityChange::Create(id, Box::new(entity), WallTime(1));
+        let user_with = |policies| Entity { attached_policies: policies, ..Entity::new(account, "user", Detail::User) };
+        let ((old, create_old), (new, create_new)) = (large_policy(account, 0), large_policy(account, 1));
+        for change in [
+            create(account, Entity::new(account, "tenant", Detail::Account)),
+            create_old,
+            create(id, user_with(vec![old])),
+        ] {
+            assert_eq!(pair.change_identity(change).await, Outcome::Done);
+        }
+        for number in 2.. {
+            match pair.change_identity(large_policy(account, number).1).await {
+                Outcome::Rejected(Rejection::LimitExceeded { .. }) => break,
+                outcome => assert!(outcome == Outcome::Done && number < 200, "{outcome:?}"),
+            }
+        }
+        wait_for_sync(&pair.client(B)).await;
+        pair.cut(true);
+        let attach = |policies| IdentityChange::Update(id, Box::new(user_with(policies)));
+        for change in [attach(vec![]), IdentityChange::Delete(old), create_new, attach(vec![new])] {
+            assert_eq!(pair.change_identity(change).await, Outcome::Done);
+        }
+        pair.cut(false);
+        wait(40).await;
+        assert_eq!(pair.entity(B, id), Some(user_with(vec![new])));
+        assert_eq!(pair.entity(B, old), None);
     });
 }
 

@@ -71,7 +71,7 @@ impl From<IdentityError> for QueryError {
             IdentityError::Invalid(_) => (400, "ValidationError"),
             IdentityError::MalformedPolicy(_) => (400, "MalformedPolicyDocument"),
             IdentityError::TokenTooLarge(_) => (400, "PackedPolicyTooLarge"),
-            IdentityError::Full => (503, "ServiceUnavailable"),
+            IdentityError::Full | IdentityError::SwitchingSites => (503, "ServiceUnavailable"),
         };
         Self::new(status, code, error.to_string())
     }

@@ -141,7 +141,9 @@ pub(crate) fn undelete(
         (*rows.get::<DeletedBucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?).clone();
     let history = rows.require::<HistoryRow>(&id)?;
     history.settings.ok_or(Rejection::NoHistory)?;
-    insert(rows, id, BucketRow { name: name.clone(), access_changed: Some(context.index), ..row }, configs)?;
+    // A standby restricts a bucket to its owner before deleting it. That has no purpose now, because the policy is gone.
+    let row = BucketRow { name: name.clone(), access_changed: Some(context.index), is_owner_only: None, ..row };
+    insert(rows, id, row, configs)?;
     rows.remove::<DeletedBucketRow>(&id)?;
     rows.put(&id, HistoryRow { deleted: false, ..(*history).clone() })?;
     Ok(Outcome::BucketCreated(id))

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::{BucketId, LogIndex, SessionId, StripeId, StripeShape, VersionId, WallTime};
 
 use crate::apply::transaction::{Stop, malformed};
-use crate::batch::{Batch, Proposal};
+use crate::batch::{Batch, Proposal, RELEASE_0_4_VERSION};
 use crate::operation::{Import, Operation};
 use crate::outcome::Rejection;
 use crate::rows::bucket::bucket_id_at;
@@ -76,6 +76,12 @@ impl<'a> Context<'a> {
     /// Whether the current operation applies a change from another site.
     pub(crate) fn is_received(&self) -> bool {
         matches!(self.proposal.operations.get(self.position), Some(Operation::Receive(..)))
+    }
+
+    /// Whether the other site has checked the current operation against its limits. Checking them again could stall a standby,
+    /// which creates a replacement before it can delete the original.
+    pub(crate) fn is_checked_by_primary(&self) -> bool {
+        self.machine_version >= RELEASE_0_4_VERSION && self.is_received()
     }
 
     fn ordinal(&self) -> u16 {

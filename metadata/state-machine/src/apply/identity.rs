@@ -46,7 +46,12 @@ pub(crate) fn apply(
             IdentityChange::RevokeSessions(id) => revoke_sessions(rows, context, *id, context.time),
             IdentityChange::AddKey { id, owner, encrypted_secret, expires, created, policy } => {
                 let key = new_key(context, *owner, encrypted_secret);
-                add_key(rows, id, AccessKeyRow { expires: *expires, created: *created, policy: policy.clone(), ..key })
+                add_key(
+                    rows,
+                    context,
+                    id,
+                    AccessKeyRow { expires: *expires, created: *created, policy: policy.clone(), ..key },
+                )
             }
             IdentityChange::SetKeyActive(id, active) => set_key_active(rows, context, id, *active),
             IdentityChange::RemoveKey(id) => dispensable_key(rows, id).and_then(|_| remove_key(rows, id)).map(drop),
@@ -137,7 +142,7 @@ fn create(
         return Err(Rejection::Conflict.into());
     }
     insert(rows, context, id, entity, created)?;
-    count(rows, entity, 1)
+    count(rows, context, entity, 1)
 }
 
 fn insert(
@@ -147,18 +152,18 @@ fn insert(
     entity: &Entity,
     created: WallTime,
 ) -> Result<(), Stop> {
-    index(rows, id, entity, None)?;
+    index(rows, context, id, entity, None)?;
     let counts = (entity.kind() == EntityKind::Account).then_some([0; 6]);
     let (entity, changed) = (entity.clone(), context.index);
     rows.put(&id, EntityRow { entity, created, changed, sessions_revoked: None, counts, bytes: 0 })
 }
 
-fn count(rows: &mut Transaction<'_>, entity: &Entity, delta: i64) -> Result<(), Stop> {
+fn count(rows: &mut Transaction<'_>, context: &Context<'_>, entity: &Entity, delta: i64) -> Result<(), Stop> {
     let id = entity.name_key().account;
     let account = rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("account"))?;
     let mut counts = account.counts.ok_or_else(|| unknown("account"))?;
     let max = if id == ROOT { DEFAULT_ACCOUNT_ENTITIES_MAX } else { ACCOUNT_ENTITIES_MAX };
-    if delta > 0 && total(counts)? >= max {
+    if delta > 0 && total(counts)? >= max && !context.is_checked_by_primary() {
         return Err(limit("users, groups, roles and policies per account", max as usize));
     }
     let count = &mut counts[entity.kind() as usize];
@@ -183,17 +188,32 @@ fn charge_bytes(rows: &mut Transaction<'_>, id: EntityId, change: i64) -> Result
     let account = rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("account"))?;
     let bytes = account.bytes.checked_add_signed(change);
     let bytes = bytes.ok_or(OutOfRange::Underflow)?;
-    if bytes > ACCOUNT_BYTES_MAX as u64 {
+    rows.put(&id, EntityRow { bytes, ..(*account).clone() })
+}
+
+/// Called only after growth, because a forced promotion can leave an account above its limit, and it must be able to shrink.
+fn check_account_size(rows: &mut Transaction<'_>, context: &Context<'_>, entity: &Entity) -> Result<(), Stop> {
+    let Some(id) = entity.charged_account() else { return Ok(()) };
+    if existing(rows, id)?.bytes > ACCOUNT_BYTES_MAX as u64 && !context.is_checked_by_primary() {
         return Err(limit("bytes of users, groups, roles and policies per account", ACCOUNT_BYTES_MAX));
     }
-    rows.put(&id, EntityRow { bytes, ..(*account).clone() })
+    Ok(())
 }
 
 /// Adds the name and the links of an entity. The references that it had `before` are known to be valid, and are not read
 /// again, so that an entity with many large policies stays within the operation's budget.
-fn index(rows: &mut Transaction<'_>, id: EntityId, entity: &Entity, before: Option<&Entity>) -> Result<(), Stop> {
+fn index(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    id: EntityId,
+    entity: &Entity,
+    before: Option<&Entity>,
+) -> Result<(), Stop> {
     validate(entity)?;
     charge(rows, entity, 1)?;
+    if before.is_none_or(|before| before.encoded_len() < entity.encoded_len()) {
+        check_account_size(rows, context, entity)?;
+    }
     if rows.get::<EntityNameRow>(&entity.name_key())?.is_some() {
         return Err(Rejection::NameTaken.into());
     }
@@ -201,12 +221,26 @@ fn index(rows: &mut Transaction<'_>, id: EntityId, entity: &Entity, before: Opti
     for reference @ (target, kind) in entity.references() {
         let known = before.is_some_and(|before| before.references().any(|old| old == reference));
         if !(known || (kind == EntityKind::Policy && target.is_builtin())) {
-            let row = existing(rows, target)?;
-            if row.entity.kind() != kind || row.entity.account != entity.account {
-                return Err(malformed("a group or policy must belong to the same account"));
-            }
+            check_reference(rows, context, entity.account, reference)?;
         }
         rows.put(&Link { account: entity.account, target, source: LinkSource::Entity(id) }, LinkRow)?;
+    }
+    Ok(())
+}
+
+fn check_reference(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    account: EntityId,
+    (target, kind): (EntityId, EntityKind),
+) -> Result<(), Stop> {
+    // A standby can receive all references of an entity at once, and reading their rows could exceed the operation's budget.
+    if context.is_checked_by_primary() && !rows.keys::<EntityRow>(&EntityRow::key(&target), 1)?.is_empty() {
+        return Ok(());
+    }
+    let row = existing(rows, target)?;
+    if row.entity.kind() != kind || row.entity.account != account {
+        return Err(malformed("a group or policy must belong to the same account"));
     }
     Ok(())
 }
@@ -228,7 +262,7 @@ fn update(rows: &mut Transaction<'_>, context: &Context<'_>, id: EntityId, entit
         capacity::admit_row(rows)?;
     }
     unindex(rows, id, &row.entity)?;
-    index(rows, id, entity, Some(&row.entity))?;
+    index(rows, context, id, entity, Some(&row.entity))?;
     put_changed(rows, context, id, EntityRow { entity: entity.clone(), ..(*row).clone() })
 }
 
@@ -297,7 +331,7 @@ fn delete(rows: &mut Transaction<'_>, context: &Context<'_>, id: EntityId) -> Re
         touch_account(rows, context, account)?;
     }
     unindex(rows, id, &row.entity)?;
-    count(rows, &row.entity, -1)?;
+    count(rows, context, &row.entity, -1)?;
     if rows.get::<LimitRow>(&id)?.is_some() {
         rows.remove::<LimitRow>(&id)?;
     }
@@ -346,7 +380,7 @@ fn key_link(rows: &mut Transaction<'_>, id: &str, owner: EntityId) -> Result<Lin
     Ok(Link { account: existing(rows, owner)?.entity.account, target: owner, source: LinkSource::Key(id.to_owned()) })
 }
 
-fn add_key(rows: &mut Transaction<'_>, id: &String, key: AccessKeyRow) -> Result<(), Stop> {
+fn add_key(rows: &mut Transaction<'_>, context: &Context<'_>, id: &String, key: AccessKeyRow) -> Result<(), Stop> {
     let owner = existing(rows, key.owner)?;
     if !matches!(owner.entity.kind(), EntityKind::Account | EntityKind::User) {
         return Err(malformed("only users and accounts have access keys"));
@@ -372,6 +406,9 @@ fn add_key(rows: &mut Transaction<'_>, id: &String, key: AccessKeyRow) -> Result
         return Err(limit("access keys", KEYS_PER_USER_MAX));
     }
     charge_key(rows, &key, 1)?;
+    if key.policy.is_some() {
+        check_account_size(rows, context, &owner.entity)?;
+    }
     put_key(rows, id, key)
 }
 

@@ -25,7 +25,8 @@ pub(crate) fn change(
     let (row, users, replica_of) = match (change, rows.get::<TargetRow>(name)?) {
         (TargetChange::Add(_), Some(_)) => return Err(Rejection::NameTaken.into()),
         (TargetChange::Add(row), None) => {
-            if rows.keys::<TargetRow>(&[Table::Target as u8], TARGETS_MAX)?.len() == TARGETS_MAX {
+            let is_at_limit = rows.keys::<TargetRow>(&[Table::Target as u8], TARGETS_MAX)?.len() == TARGETS_MAX;
+            if is_at_limit && !context.is_checked_by_primary() {
                 return Err(Rejection::LimitExceeded { what: "targets".into(), limit: TARGETS_MAX as u64 }.into());
             }
             (row, 0, None)

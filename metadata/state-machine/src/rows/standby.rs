@@ -32,6 +32,10 @@ pub(crate) const EARLY_REMOVAL_SECONDS: u64 = 86_400;
 /// How long after a planned switch the former primary asks writers to retry, while load balancers notice the switch.
 const HANDOVER_MS: u64 = 60_000;
 
+/// How long a write waits for its error during a planned switch. With this, three attempts outlast the health checks of a load
+/// balancer, however short the client's own pauses are.
+pub const SWITCH_DELAY: Duration = Duration::from_secs(3);
+
 /// How long history waits for a standby: seven days.
 const HOLD_SECONDS: u64 = 7 * 86_400;
 

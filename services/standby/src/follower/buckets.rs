@@ -47,6 +47,9 @@ pub(super) struct Running {
     mark: Option<Mark>,
     /// Whether the bucket may have changed at the primary since then.
     is_outdated: bool,
+    /// Whether the bucket has been restricted to its owner since then. Only a later round may lift the restriction, even if the
+    /// access settings have been changed back.
+    pub(super) was_restricted: bool,
 }
 
 /// The buckets that wait for a round in this pass, by account. Those that have waited longest come first.
@@ -181,8 +184,8 @@ impl Follower {
                         Goal::Delete => Source::Empty,
                         Goal::Equal(peer_bucket, head, _) => Source::Peer(peer_bucket, head),
                     };
-                    let running =
-                        Running { account: self.account_of(name), goal, mark: self.latest, is_outdated: false };
+                    let (account, mark) = (self.account_of(name), self.latest);
+                    let running = Running { account, goal, mark, is_outdated: false, was_restricted: false };
                     self.running.insert(name.clone(), running);
                     let round =
                         Box::pin(Round::run(self.standby.clone(), (self.site, self.fence.clone()), (id, base), source));
@@ -209,10 +212,11 @@ impl Follower {
     async fn end(&mut self, joined: Result<(BucketName, Result<Round>), JoinError>) -> Option<BucketName> {
         // No task is cancelled while the set exists, so an error is a panic. The job restarts this worker after it.
         let (name, result) = joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-        let Running { goal, mark, is_outdated, .. } = self.running.remove(&name).expect("each task has an entry");
+        let Running { goal, mark, is_outdated, was_restricted, .. } =
+            self.running.remove(&name).expect("each task has an entry");
         let is_deletion = matches!(goal, Goal::Delete);
         let ended = match result {
-            Ok(round) => self.commit_last_step(round, goal).await,
+            Ok(round) => self.commit_last_step(round, goal, was_restricted).await,
             Err(error) => Err(error),
         };
         match ended {
@@ -233,7 +237,7 @@ impl Follower {
         }
     }
 
-    async fn commit_last_step(&self, round: Round, goal: Goal) -> Result<()> {
+    async fn commit_last_step(&self, round: Round, goal: Goal, was_restricted: bool) -> Result<()> {
         let Goal::Equal(peer_bucket, head, mut settings) = goal else { return round.end(RoundStep::Delete).await };
         let view = self.standby.view().await?;
         let own = settings::bucket(&view, round.bucket, BucketRow::require(&view, &round.bucket)?)?;
@@ -242,7 +246,7 @@ impl Follower {
         let is_current = self.catalog.buckets.get(&peer_bucket).is_some_and(|newest| {
             newest.permissions() == settings.permissions() && newest.is_owner_only == settings.is_owner_only
         });
-        if !is_current && self.standby.has_version_13() {
+        if (was_restricted || !is_current) && self.standby.has_version_13() {
             settings.configs.retain(|config| !ConfigKind::PERMISSIONS.contains(&config.kind()));
             settings.configs.extend(own.permissions());
             settings.is_owner_only = own.is_owner_only;

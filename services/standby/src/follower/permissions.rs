@@ -72,7 +72,7 @@ impl Follower {
 
     /// A change of a bucket's access settings can both remove and grant access. The removal must not wait for the round, and the
     /// grant must not apply to objects that the round deletes. The bucket therefore serves only its owner until the round has ended.
-    fn restrict_buckets(&self, own: &Catalog) -> Vec<AccountChange> {
+    fn restrict_buckets(&mut self, own: &Catalog) -> Vec<AccountChange> {
         let mut changes = Vec::new();
         if !self.standby.has_version_13() {
             return changes;
@@ -94,6 +94,9 @@ impl Follower {
                 _ => local.permissions(),
             };
             changes.push((account, Received::Permissions(*id, permissions)));
+            if let Some(running) = self.running.get_mut(&local.name) {
+                running.was_restricted = true;
+            }
         }
         changes
     }
