@@ -6,7 +6,8 @@ use clap::{ArgMatches, Command};
 use super::help;
 use crate::connection::state_directory;
 
-/// Adds this process's connection options to each command in backticks that connects to a server.
+/// Adds this process's connection options to each command in backticks that connects to a server. A command that is followed by
+/// "there" or "at the ..." is meant for another server, and stays as it is.
 pub fn with_connection(message: &str) -> String {
     if !message.contains("`cairn ") {
         return message.to_owned();
@@ -39,11 +40,16 @@ fn connection_options(cairn: &Command, matches: &ArgMatches) -> String {
 
 fn add_options(cairn: &mut Command, message: &str, options: &str) -> String {
     let mut pieces: Vec<String> = message.split('`').map(str::to_owned).collect();
-    for piece in pieces.iter_mut().skip(1).step_by(2).filter(|piece| piece.starts_with("cairn ")) {
-        let completed = format!("{piece}{options}");
+    for position in (1..pieces.len()).step_by(2) {
+        let is_for_other_server =
+            pieces.get(position + 1).is_some_and(|rest| rest.starts_with(" at the ") || rest.starts_with(" there"));
+        if !pieces[position].starts_with("cairn ") || is_for_other_server {
+            continue;
+        }
+        let completed = format!("{}{options}", pieces[position]);
         let matches = cairn.try_get_matches_from_mut(words(&completed));
         if matches.is_ok_and(|matches| client_arguments(cairn, &matches).is_some()) {
-            *piece = completed;
+            pieces[position] = completed;
         }
     }
     pieces.join("`")
@@ -77,6 +83,8 @@ mod tests {
         assert_eq!(completed, r"run `cairn drive add '/a b' --dir 'Jo'\''s state'`");
         let others = "`cairn dev`, `cairn drive`, `cairn recover --help`, `cairn status --dir x`, `dmesg`";
         assert_eq!(add_options(&mut cairn, others, &options), others);
+        let elsewhere = "`cairn standby follow` at the other site, and `cairn upgrade finalize` there";
+        assert_eq!(add_options(&mut cairn, elsewhere, &options), elsewhere);
     }
 
     fn collect_sources(dir: &Path, sources: &mut Vec<PathBuf>) {

@@ -107,6 +107,10 @@ impl Standby {
                 Ok(Response::Done)
             }
             _ if !site.tokens.agree_with(&peer.tokens) => Ok(Response::Diverged),
+            // An earlier version would ignore what it does not know, such as the policy of a restricted key.
+            Request::Poll { .. } if peer.machine_version < self.deps.client.machine_version() => Err(refused(
+                "the primary has a newer release; upgrade the standby, and run `cairn upgrade finalize` there",
+            )),
             // The requests of a round may have the previous token, because the standby polls while rounds are running.
             Request::Poll { .. } if site.tokens.current != peer.tokens.current => {
                 Ok(Response::Token(site.tokens.current))
