@@ -62,7 +62,7 @@ class Features:
         self.reads = []
         for fill in self.objects, self.locks, self.settings, self.history, self.identities, self.migration, self.targets:
             fill(f"{prefix}-{fill.__name__}")
-        self.exported = self.export(node)
+        self.exported, self.program = self.export(node), node.program
 
     def record(self, operation, error=None, service="s3", key=ROOT_KEY, **arguments):
         result = call(self.site.front.client(service, key), operation, arguments)
@@ -187,7 +187,9 @@ class Features:
         self.record("get_bucket_notification_configuration", Bucket=bucket)
 
     def read_changes(self, node):
-        return node.request(f"/{self.prefix}-history?cairn-changes=")["changes"]
+        """Omits null fields, because a later release may add fields for which earlier changes have no value."""
+        changes = node.request(f"/{self.prefix}-history?cairn-changes=")["changes"]
+        return [{name: value for name, value in change.items() if value is not None} for change in changes]
 
     def export(self, node):
         tables = tomllib.loads(node.cli("export"))
@@ -197,7 +199,12 @@ class Features:
         for service, key, operation, arguments, expected in self.reads:
             found = call(node.client(service, key), operation, arguments)
             assert found == expected, f"{operation} {arguments} returned\n{expected}\nand now returns\n{found}"
-        for found, expected in (self.read_changes(node), self.changes), (self.export(node), self.exported):
+        exported, expected_export = self.export(node), dict(self.exported)
+        if node.program == self.site.remote.program != self.program:
+            # The earlier release exports the grants of the later one as inline policies. The reads above have checked their effect.
+            for kind in "groups", "roles":
+                del exported[kind, f"{self.prefix}-identities"], expected_export[kind, f"{self.prefix}-identities"]
+        for found, expected in (self.read_changes(node), self.changes), (exported, expected_export):
             assert found == expected, f"{expected}\nhas become\n{found}"
         url, body = self.presigned
         assert HTTP.open(url).read() == body

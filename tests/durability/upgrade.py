@@ -199,11 +199,14 @@ class Site(contextlib.ExitStack):
             node.program = current
             start(node)
 
-    def restore(self, location):
-        """Follows docs/how-to/disaster-recovery.md."""
+    def restore(self, location, earlier_copy=None):
+        """Follows docs/how-to/disaster-recovery.md. `earlier_copy` first replaces the backup, when no node can write to it any more."""
         first, *others = self.nodes
         for node in reversed(self.nodes):
             node.stop()
+        if earlier_copy:
+            shutil.rmtree(location)
+            earlier_copy.rename(location)
         first.offline(f"restore --from {location} --key-file {self.home}/backup.key --yes")
         first.spawn()
         wait_until("the restored node runs", lambda: first.cli("recover status", codes=(0, 1, 3)))
@@ -247,8 +250,7 @@ def exercise(site, earlier, current):
     for recorded in site.features + site.writers:
         recorded.check(site.gateways[-1])
     report("restoring the backup that the earlier release wrote")
-    shutil.rmtree(site.home / "backup")
-    site.restore(early_backup.rename(site.home / "backup"))
+    site.restore(site.home / "backup", early_backup)
     assert writers[0].bucket not in [bucket["Name"] for bucket in site.gateways[0].client().list_buckets()["Buckets"]]
     site.features, site.writers = early_features, early_writers
     site.gateways[0].cli("recover finish --yes")

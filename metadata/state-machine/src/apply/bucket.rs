@@ -141,9 +141,7 @@ pub(crate) fn undelete(
         (*rows.get::<DeletedBucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?).clone();
     let history = rows.require::<HistoryRow>(&id)?;
     history.settings.ok_or(Rejection::NoHistory)?;
-    // A standby restricts a bucket to its owner before deleting it. That has no purpose now, because the policy is gone.
-    let row = BucketRow { name: name.clone(), access_changed: Some(context.index), is_owner_only: None, ..row };
-    insert(rows, id, row, configs)?;
+    insert(rows, id, BucketRow { name: name.clone(), access_changed: Some(context.index), ..row }, configs)?;
     rows.remove::<DeletedBucketRow>(&id)?;
     rows.put(&id, HistoryRow { deleted: false, ..(*history).clone() })?;
     Ok(Outcome::BucketCreated(id))
@@ -172,7 +170,9 @@ pub(crate) fn delete(rows: &mut Transaction<'_>, context: &Context<'_>, id: Buck
     config::remove_all(rows, context, id)?;
     migration::keep_period(rows, id)?;
     if history::close(rows, id)? {
-        rows.put(&id, DeletedBucketRow { row: (*row).clone(), deleted: context.time, configs })?;
+        // A standby restricts a bucket to its owner before deleting it. That has no purpose once the policy is gone.
+        let row = BucketRow { is_owner_only: None, ..(*row).clone() };
+        rows.put(&id, DeletedBucketRow { row, deleted: context.time, configs })?;
     } else {
         quota::remove_bucket(rows, &row.owner)?;
     }

@@ -1,7 +1,8 @@
 //! Finds the largest thing whose space an operator can release. It reads only the ledgers, so it does not depend on the number of objects.
 //!
 //! Releasing is usually irreversible, and the ledgers count data before compression, and once for each of its users. A holder is therefore
-//! named only if the amount of data on the drives proves that at least half of its size is its own.
+//! not named if the amount of data on the drives suggests that less than half of its size is its own. That is an estimate, because dead
+//! extents and parity can hide sharing, so the advice also says what a release does not free.
 
 use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::status::{ClusterStatus, HolderKind, SpaceHolder};

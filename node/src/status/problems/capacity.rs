@@ -114,6 +114,9 @@ fn step(status: &ClusterStatus) -> String {
     steps.join(" ")
 }
 
+/// The status cannot tell how much of a history is shared, so every step that discards one says this.
+const SHARED_DATA_STAYS: &str = "Data that a copy or a fork still uses is not freed, so if you have copied or moved these objects, you may gain nothing.";
+
 /// Says what holds the space, how to release it, and what is lost by that.
 fn release(SpaceHolder { kind, bucket, bytes: size, guaranteed_seconds }: &SpaceHolder) -> String {
     let size = bytes(*size);
@@ -141,23 +144,24 @@ fn release(SpaceHolder { kind, bucket, bytes: size, guaranteed_seconds }: &Space
         ),
         HolderKind::GuaranteedHistory => format!(
             "The history of bucket {bucket} holds {size}, and deleting objects only adds to it. Run `cairn bucket history {bucket} \
-             --guaranteed 0s`. That discards the history at once, possibly ALL of it, and it cannot be read or restored afterwards. When \
-             there is space again, protect new history with `cairn bucket history {bucket} --guaranteed {}`.",
+             --guaranteed 0s`. That discards the history at once, possibly ALL of it, and it cannot be read or restored afterwards. \
+             {SHARED_DATA_STAYS} When there is space again, protect new history with `cairn bucket history {bucket} --guaranteed {}`.",
             duration::exact(*guaranteed_seconds)
         ),
         HolderKind::Snapshots => format!(
             "The snapshots and the history of bucket {bucket} hold {size}. A snapshot keeps the objects of its time that have since been \
              deleted or overwritten. List the snapshots with `cairn snapshot ls {bucket}`, and delete one that you no longer need with \
              `cairn snapshot rm {bucket} NAME` (NAME is its name). That moment can then no longer be restored. This frees nothing \
-             that another snapshot or the guaranteed history also keeps, and lowering the guarantee frees nothing that a snapshot keeps."
+             that another snapshot or the guaranteed history also keeps, and lowering the guarantee frees nothing that a snapshot keeps. \
+             {SHARED_DATA_STAYS}"
         ),
         HolderKind::History => format!(
             "The history of bucket {bucket} holds {size}, and is discarded when writes need the space. To discard all of it now, run \
-             `cairn bucket history {bucket} --window 0s`."
+             `cairn bucket history {bucket} --window 0s`. {SHARED_DATA_STAYS}"
         ),
         HolderKind::DeletedBucket => format!(
-            "The deleted bucket {bucket} holds {size}. Run `cairn bucket purge-history {bucket} --deleted`, after which it cannot be \
-             brought back."
+            "The deleted bucket {bucket} holds {size}. Run `cairn bucket purge-history {bucket} --deleted`, after which neither it nor \
+             its snapshots can be brought back. {SHARED_DATA_STAYS}"
         ),
         HolderKind::PairedHistory => format!(
             "Bucket {bucket} keeps {size} of deleted and overwritten data for the pairing with another site. If `cairn standby status` \
