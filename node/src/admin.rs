@@ -201,7 +201,7 @@ impl AdminApi for Admin {
     }
 
     async fn report_without_quorum(&self) -> Option<Bytes> {
-        quorum::report_if_lost(&self.status).await
+        quorum::report_if_lost(&self.status).await.map(quorum::report_body)
     }
 }
 

@@ -227,16 +227,16 @@ impl Monitor {
 
     /// Returns what identifies the current problems, and a message about them.
     async fn observe(&self) -> (BTreeSet<Symptom>, Message) {
-        let unavailable = |headline: &str, problem: &str| {
-            let problem = Problem::new(ProblemKind::NoQuorum, Severity::Critical, problem, "");
-            ([Symptom::Unavailable].into(), Message::about(headline, &[problem]))
+        let unreadable = || {
+            let problem = Problem::new(ProblemKind::NoQuorum, Severity::Critical, "the metadata cannot be read", "");
+            ([Symptom::Unavailable].into(), Message::about("UNAVAILABLE", &[problem]))
         };
-        if quorum::report_if_lost(&self.status).await.is_some() {
-            return unavailable("NO QUORUM", "this node cannot reach a majority of the voters");
+        match quorum::report_if_lost(&self.status).await {
+            Some(Ok(report)) => return ([Symptom::Unavailable].into(), Message::about("NO QUORUM", &report.problems)),
+            Some(Err(_)) => return unreadable(),
+            None => {}
         }
-        let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, self.status.cluster()).await else {
-            return unavailable("UNAVAILABLE", "the metadata cannot be read");
-        };
+        let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, self.status.cluster()).await else { return unreadable() };
         let mut problems = status.problems();
         problems.retain(|problem| problem.severity.needs_attention());
         (decide::symptoms(status.verdict().level, &problems), Message::about(&safety::headline(&status), &problems))

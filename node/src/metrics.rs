@@ -34,9 +34,10 @@ use cairn_gateway::Gateway;
 use cairn_journal::files::real;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
+use tokio::time::timeout;
 
 use self::listener::MetricsSource;
-use crate::status::{StatusService, engine, raft};
+use crate::status::{StatusService, engine, quorum, raft};
 
 /// Timeout for the cluster status. Prometheus gives up after ten seconds by default, and the other metrics matter most
 /// when the status is slow.
@@ -55,7 +56,7 @@ impl Metrics {
     }
 
     async fn status(&self) -> Result<ClusterStatus, String> {
-        let response = tokio::time::timeout(STATUS_TIMEOUT, self.source.cluster()).await;
+        let response = timeout(STATUS_TIMEOUT, self.source.cluster()).await;
         response
             .map(|status| status.map_err(|error| error.to_string()))
             .unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_TIMEOUT.as_secs())))
@@ -96,6 +97,9 @@ impl MetricsSource for Metrics {
                 register::gauge(cairn, "access_keys_undecryptable", help, status.undecryptable_access_keys);
             }
             Err(error) => tracing::debug!(error, "omitting the cluster status from the metrics"),
+        }
+        if !ready && let Ok(Some(Ok(report))) = timeout(STATUS_TIMEOUT, quorum::report_if_lost(&self.source)).await {
+            status::problems(cairn, report.problems);
         }
         // The rows of a node that is not ready may be outdated.
         let traffic = &self.gateway.metrics().buckets;

@@ -12,6 +12,7 @@ use cairn_core::units::MIB;
 use cairn_harness::disks::{in_mount_namespace, leave_free, mount};
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{S3, Seed};
+use futures::future::join_all;
 use serde_json::Value;
 
 use crate::standalone::until_node;
@@ -201,6 +202,54 @@ fn advice_for_a_full_disk_gives_up_no_history_that_holds_no_space() {
             count += 1;
         }
         assert_blames("shared").await;
+    });
+}
+
+/// The dead extents of deleted small objects hide that the history shares all its data with another bucket.
+#[test]
+fn advice_for_a_full_disk_does_not_promise_the_space_of_moved_objects() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    run("growing::advice_for_a_full_disk_does_not_promise_the_space_of_moved_objects", async |home| {
+        let server = start_with_objects(home, 400, 15).await;
+        let s3 = server.s3();
+        paste(&server, &format!("cairn bucket history {BUCKET} --window 7d")).await;
+        s3.make_bucket("moved").await.ok();
+        for number in 0..15 {
+            let source = format!("/{BUCKET}/{number}");
+            let headers = [("x-amz-copy-source", source.as_str())];
+            s3.request("PUT", &format!("/moved/{number}"), "", &headers, Bytes::new()).await.ok();
+        }
+        delete_all(&server, 15).await;
+
+        // Four buckets keep each holder smaller than the history.
+        let buckets = ["small-1", "small-2", "small-3", "small-4"];
+        for bucket in buckets {
+            s3.make_bucket(bucket).await.ok();
+        }
+        let small = body(0).slice(..64 << 10);
+        let name = |number: usize| (buckets[number % 4], number.to_string());
+        let mut count = 0;
+        while status(&server)["capacity"]["state"] == "normal" {
+            let batch = (count..count + 100).map(name);
+            join_all(batch.map(async |(bucket, key)| s3.put(bucket, &key, small.clone()).await)).await;
+            count += 100;
+        }
+        for (bucket, key) in (0..count).step_by(5).map(name) {
+            s3.delete(bucket, &key).await.ok();
+        }
+        leave_free(&home.join("first"), 20 * MIB);
+
+        let status = status_when(&server, |status| status["capacity"]["largest"].is_object()).await;
+        let step = status["problems"][0]["next"].as_str().unwrap();
+        let (before, after) = step.split_once("--guaranteed 0s").expect(step);
+        assert!(before.contains("To make room without losing anything"), "{step}");
+        assert!(after.contains("if you have copied or moved these objects, you may gain nothing"), "{step}");
+        paste(&server, &printed(step, "cairn bucket history")).await;
+        for number in 0..15 {
+            assert!(s3.get("moved", &number.to_string()).await.ok() == body(number), "object {number} differs");
+        }
     });
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::problem::Problem;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::{Protection, SafetyLevel, Verdict};
 use prometheus_client::registry::Registry;
@@ -15,7 +16,7 @@ use crate::metrics::register::{Labels, counter, counters, gauge, gauges};
 pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     let version = vec![("version", status.version.clone())];
     gauges(registry, "build", "Always 1; the label holds the version", [(version, 1)]);
-    problems(registry, status);
+    problems(registry, status.problems());
     verdict(registry, &status.verdict());
     data(registry, status);
     degraded::register(registry, status);
@@ -44,9 +45,9 @@ pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     gauge(registry, "alerts_failing", "Alerts whose receiver this node could not reach", failing as u64);
 }
 
-fn problems(registry: &mut Registry, status: &ClusterStatus) {
+pub fn problems(registry: &mut Registry, problems: Vec<Problem>) {
     let mut counts = BTreeMap::<Labels, u64>::new();
-    for problem in status.problems() {
+    for problem in problems {
         *counts.entry(vec![("name", problem.name), ("severity", problem.severity.to_string())]).or_default() += 1;
     }
     gauges(registry, "problems", "The problems that the status lists", counts);

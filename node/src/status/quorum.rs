@@ -29,8 +29,8 @@ const PROBE_AFTER: Duration = Duration::from_millis(250);
 /// The earliest time at which a lost quorum is reported. A voter that has just returned may still fail a probe.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
-/// The body of the no-quorum report, or `None` if this node has a quorum.
-pub async fn report_if_lost(service: &StatusService) -> Option<Bytes> {
+/// The no-quorum report, or `None` if this node has a quorum.
+pub async fn report_if_lost(service: &StatusService) -> Option<Result<NoQuorumReport, RowError>> {
     let StatusService { node, cluster_view, drives, local_drives, clock, client, .. } = service;
     let local =
         LocalState { node, cluster_view: cluster_view.as_ref()?, drives, local_drives, clock: &**clock, ready: true };
@@ -50,11 +50,10 @@ pub async fn report_if_lost(service: &StatusService) -> Option<Bytes> {
         read = client.read() => read.map(drop).map_err(|_| None),
         report = lost => Err(Some(report)),
     };
-    let report = match read.err()? {
-        Some(report) => report,
-        None => local.report().await,
-    };
-    Some(report_body(report))
+    match read.err()? {
+        Some(report) => Some(report),
+        None => Some(local.report().await),
+    }
 }
 
 /// The body of a 503 response that reports a lost quorum.

@@ -237,13 +237,13 @@ impl Site {
         if is_urgent {
             self.until("the alert arrives", |site| site.has_alerted().then_some(()));
         }
-        // Without a quorum, there are no metrics about the cluster, and logins fail.
         let metric = format!("cairn_problems{{name=\"{name}\",severity=\"{}\"}}", problem.severity);
         self.until("the metrics have the problem", |site| {
             let metrics = site.metrics();
-            let is_listed = metrics.contains(&metric) || kind == ProblemKind::NoQuorum;
+            let is_listed = metrics.contains(&metric);
             (is_listed && (!is_urgent || metrics.contains("cairn_needs_attention 1"))).then_some(())
         });
+        // Without a quorum, logins fail.
         if kind != ProblemKind::NoQuorum {
             self.until("the console has the problem", |site| site.is_in_console().then_some(()));
         }
