@@ -40,16 +40,22 @@ pub async fn run(command: UpgradeCommand) -> anyhow::Result<()> {
     match (connection.json, yes) {
         (false, _) => output::println(render(&status)),
         (true, false) => output::notice(render(&status)),
-        (true, true) => {}
+        (true, true) => warn(&status),
     }
     output::confirm(*yes, "Finalize the upgrade? No node can return to the previous release afterwards.")?;
     let status = client.call(endpoints::FINALIZE_UPGRADE, &FinalizeUpgradeRequest { version }).await?;
-    status.warnings.iter().for_each(|warning| output::notice(format_args!("warning: {warning}")));
+    warn(&status);
     let text = format!("The upgrade is finalized: state machine version {} is in use.\n", status.version);
     output::print(connection.json, &status, text)
 }
 
-fn render(UpgradeStatus { version, target, blockers, nodes, .. }: &UpgradeStatus) -> String {
+fn warn(status: &UpgradeStatus) {
+    for warning in &status.warnings {
+        output::notice(format_args!("warning: {warning}"));
+    }
+}
+
+fn render(UpgradeStatus { version, target, blockers, nodes, warnings }: &UpgradeStatus) -> String {
     let mut table = Table::new(&["NODE", "RELEASE", "SUPPORTS"]);
     for node in nodes {
         // A standalone server has no address, so its name is its id.
@@ -70,5 +76,8 @@ fn render(UpgradeStatus { version, target, blockers, nodes, .. }: &UpgradeStatus
         Some(target) => format!("The upgrade to version {target} can be rolled back, and cannot be finalized yet:"),
     });
     text.list(blockers);
+    for warning in warnings {
+        text.line(format!("warning: {warning}"));
+    }
     text.into()
 }

@@ -20,11 +20,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import boto3
-from botocore.exceptions import BotoCoreError, ClientError
-from nodes import HTTP, ROOT_KEY, Endpoint, Node, report, start, wait_until
+from botocore.config import Config
+from botocore.exceptions import BotoCoreError, ClientError, ReadTimeoutError
+from nodes import HTTP, ROOT_KEY, Endpoint, Node, report, run, start, wait_until
 
 GUIDE = Path(__file__).parents[2] / "docs/how-to/standby.md"
 PROGRAM = os.path.abspath(sys.argv[1])
+SDK_KEY = {"aws_access_key_id": ROOT_KEY[0], "aws_secret_access_key": ROOT_KEY[1]}
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": ROOT_KEY[0], "AWS_SECRET_ACCESS_KEY": ROOT_KEY[1], "AWS_DEFAULT_REGION": "us-east-1"}
 
 
@@ -69,12 +71,14 @@ class Link(Endpoint):
 
 
 @contextlib.contextmanager
-def pair(drives=1):
+def pair(drives=1, flags=()):
     """Yields the primary, the standby, the link to the primary and a directory."""
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         directories = lambda count: [Path(tempfile.mkdtemp(dir=home)) for _ in range(count)]
         a, b = (stack.enter_context(Node(PROGRAM, *directories(1), directories(drives), home / f"{name}.log")) for name in "ab")
+        a.settings += flags
+        b.settings += flags
         start(a, b)
         link = Link(a)
         b.standby(f"follow {a.standby(f'allow {b.url} --own-url {link.url}')['token']}")
@@ -108,19 +112,45 @@ def promote(site):
     wait_until("the switch succeeds", lambda: subprocess.run(command, stdout=subprocess.DEVNULL).returncode == 0)
 
 
+@contextlib.contextmanager
+def haproxy(a, b, home, without=None):
+    """Yields the endpoint of HAProxy with the guide's configuration, except for the line that begins with `without`."""
+    front, settings = Endpoint(), GUIDE.read_text().split("```haproxy\n")[1].split("```")[0]
+    for old, new in [("10.0.0.1:9000", a.address), ("10.0.0.2:9000", b.address), ("bind :9000", f"bind {front.address}")]:
+        settings = settings.replace(old, new)
+    if without:
+        settings = settings.replace(without, "#")
+    (home / "haproxy.cfg").write_text(settings)
+    with subprocess.Popen(["haproxy", "-db", "-f", home / "haproxy.cfg"], stderr=subprocess.DEVNULL) as process:
+        try:
+            # Until its first health check, HAProxy also sends requests to the standby.
+            wait_until("HAProxy is ready", lambda: all(succeeds(lambda: HTTP.open(f"{front.url}/health/primary")) for _ in range(2)))
+            yield front
+        finally:
+            process.kill()
+
+
+def early_error_behind_haproxy():
+    """boto3 sends `Expect: 100-continue`, and no body after an error. The control shows that the guide's line is what prevents the hang."""
+    with pair() as (a, b, _, home):
+        for without in [None, "http-after-response"]:
+            with haproxy(a, b, home, without) as front:
+                config = Config(retries={"total_max_attempts": 1}, proxies={}, read_timeout=20)
+                client = boto3.client("s3", "us-east-1", endpoint_url=front.url, config=config, **SDK_KEY)
+                assert not succeeds(lambda: client.put_object(Bucket="absent", Key="a", Body=bytes(100_000)))
+                try:
+                    client.head_bucket(Bucket="first")
+                    has_hung = False
+                except ReadTimeoutError:
+                    has_hung = True
+                assert has_hung == bool(without), f"without {without}"
+
+
 def switches_behind_haproxy():
-    with pair() as (a, b, _, home), contextlib.ExitStack() as stack:
-        front, done, calls, failures = Endpoint(), threading.Event(), itertools.count(), []
-        settings = GUIDE.read_text().split("```haproxy\n")[1].split("```")[0]
-        for old, new in [("10.0.0.1:9000", a.address), ("10.0.0.2:9000", b.address), ("bind :9000", f"bind {front.address}")]:
-            settings = settings.replace(old, new)
-        (home / "haproxy.cfg").write_text(settings)
-        haproxy = stack.enter_context(subprocess.Popen(["haproxy", "-db", "-f", home / "haproxy.cfg"], stderr=subprocess.DEVNULL))
-        stack.callback(haproxy.kill)
-        # Until its first health check, HAProxy also sends requests to the standby.
-        wait_until("HAProxy is ready", lambda: all(succeeds(lambda: HTTP.open(f"{front.url}/health/primary")) for _ in range(2)))
+    with pair() as (a, b, _, home), haproxy(a, b, home) as front:
+        done, calls, failures = threading.Event(), itertools.count(), []
         (home / "file").write_bytes(os.urandom(100_000))
-        client = boto3.client("s3", "us-east-1", endpoint_url=front.url, aws_access_key_id=ROOT_KEY[0], aws_secret_access_key=ROOT_KEY[1])
+        client = boto3.client("s3", "us-east-1", endpoint_url=front.url, **SDK_KEY)
 
         def with_boto3(size):
             key, body = f"boto3-{size}", os.urandom(size)
@@ -169,6 +199,47 @@ def slow_link():
         has_arrived = lambda: has(b, "second", "small") and not succeeds(leaver.get_caller_identity)
         assert seconds_until("the revocation and the small write arrived", has_arrived) < 5
         assert seconds_until("the large object arrived", lambda: has(b, "first", "large")) > 30
+
+
+def key_with_many_large_versions():
+    """The versions of the key do not fit in one message. That must not keep a removed policy in effect."""
+    with pair() as (a, b, _, _):
+        s3, url = a.client(), f"{b.url}/first/public"
+        statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::first/*"}
+        s3.put_bucket_policy(Bucket="first", Policy=json.dumps({"Statement": statement}))
+        s3.put_bucket_versioning(Bucket="first", VersioningConfiguration={"Status": "Enabled"})
+        s3.put_object(Bucket="first", Key="public", Body=b"x")
+        wait_until("the standby serves the object", lambda: succeeds(lambda: HTTP.open(url)))
+        headers = {"Metadata": {"padding": "x" * 2000}, "ContentDisposition": "x" * 2700, "CacheControl": "x" * 2700}
+        tags = "&".join(f"{number}{'k' * 120}={'v' * 250}" for number in range(10))
+        versions = [s3.put_object(Bucket="first", Key="many", Tagging=tags, **headers)["VersionId"] for _ in range(1760)]
+        s3.delete_object(Bucket="first", Key="many", VersionId=versions[0])
+        s3.delete_bucket_policy(Bucket="first")
+        s3.put_object(Bucket="first", Key="later", Body=b"x")
+        assert seconds_until("the revocation arrived", lambda: not succeeds(lambda: HTTP.open(url))) < 30
+        wait_until("the bucket is still copied", lambda: has(b, "first", "later"))
+
+
+def primary_finalized_first():
+    with pair(flags=["--state-machine-version", "12"]) as (a, b, _, _):
+
+        def upgrade(site):
+            site.stop()
+            del site.settings[-2:]
+            start(site)
+
+        upgrade(a)
+        warning = "finalize the upgrade at the standby site first"
+        assert warning in a.cli("upgrade finalize", codes=[1]), "the warning must precede the confirmation"
+        a.cli("upgrade finalize --yes")
+        a.client().put_object(Bucket="first", Key="later", Body=b"x")
+        is_reported = lambda: "run `cairn upgrade finalize` there" in (b.request("/.cairn/v1/standby")["problem"] or "")
+        wait_until("the standby reports the newer release", is_reported)
+        assert not has(b, "first", "later")
+
+        upgrade(b)
+        assert warning not in run(PROGRAM, "upgrade", "finalize", "--yes", "--dir", b.state).stdout
+        wait_until("the standby follows again", lambda: has(b, "first", "later"))
 
 
 def restarted_firewall():
@@ -271,7 +342,18 @@ def iam_write_after_a_switch():
         assert time.monotonic() - started >= 3, "the error must be delayed, so that retries outlast a load balancer's checks"
 
 
-CASES = [switches_behind_haproxy, iam_write_after_a_switch, slow_link, restarted_firewall, anonymous_downloads, read_only_primary, notifications]
+CASES = [
+    switches_behind_haproxy,
+    early_error_behind_haproxy,
+    iam_write_after_a_switch,
+    slow_link,
+    key_with_many_large_versions,
+    primary_finalized_first,
+    restarted_firewall,
+    anonymous_downloads,
+    read_only_primary,
+    notifications,
+]
 
 for case in CASES:
     if case.__name__ in sys.argv[2:] or not sys.argv[2:]:

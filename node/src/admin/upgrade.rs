@@ -14,7 +14,7 @@ use cairn_metadata::Client;
 use cairn_state_machine::batch::RELEASE_0_4_VERSION;
 use cairn_state_machine::operation::{Guard, IdentityChange};
 use cairn_state_machine::rows::identity::{Entity, EntityRow};
-use cairn_state_machine::rows::standby::{Pairing, Site};
+use cairn_state_machine::rows::standby::Site;
 use cairn_state_machine::{Operation, Outcome, Row};
 
 use crate::api_error::{Result, conflict};
@@ -51,15 +51,6 @@ pub(super) async fn finalize(
     let mut warnings = Vec::new();
     if before.version < RELEASE_0_4_VERSION && version >= RELEASE_0_4_VERSION {
         update_grants(&service.client, &mut warnings).await?;
-    }
-    if Site::read(&service.client.read().await?)?
-        .is_some_and(|site| site.is_primary() && site.pairing == Pairing::Paired)
-    {
-        warnings.push(
-            "if the standby site has not finalized this upgrade yet, it copies nothing from now on, not even revocations, until \
-             you run `cairn upgrade finalize` there"
-                .to_owned(),
-        );
     }
     service.client.finalize_upgrade(version).await?;
     tracing::info!(version, "finalized the upgrade: earlier state machine versions can no longer be used");

@@ -3,6 +3,7 @@
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::upgrade::{NodeRelease, UpgradeStatus};
 use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::standby::{Pairing, Site};
 use cairn_state_machine::{Row, RowSource};
 
 use super::StatusService;
@@ -26,5 +27,14 @@ pub fn describe(
         NodeRelease { node: node.id.clone(), name: node.name().to_owned(), release, version_max }
     };
     let version = ClusterRow::get(rows, &())?.map_or(0, |cluster| cluster.machine_version);
-    Ok(UpgradeStatus::new(version, nodes.iter().map(describe_node).collect()))
+    let mut status = UpgradeStatus::new(version, nodes.iter().map(describe_node).collect());
+    let has_standby = Site::read(rows)?.is_some_and(|site| site.is_primary() && site.pairing == Pairing::Paired);
+    if status.target.is_some() && has_standby {
+        status.warnings.push(
+            "finalize the upgrade at the standby site first. While this site has a later version than the standby, the standby \
+             copies nothing, not even revocations"
+                .to_owned(),
+        );
+    }
+    Ok(status)
 }

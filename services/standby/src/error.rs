@@ -32,6 +32,10 @@ pub(crate) fn invalid_response() -> StandbyError {
     refused("the other site has sent an invalid response")
 }
 
+pub(crate) fn primary_is_newer() -> StandbyError {
+    refused("the primary has a newer release; upgrade the standby, and run `cairn upgrade finalize` there")
+}
+
 pub(crate) fn check(outcomes: Vec<Outcome>) -> Result<()> {
     outcomes.into_iter().try_for_each(|outcome| match outcome {
         Outcome::Rejected(Rejection::Locked) => Err(refused(

@@ -16,7 +16,7 @@ use minicbor::bytes::ByteVec;
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
-use crate::error::{invalid_response, refused, unavailable};
+use crate::error::{invalid_response, primary_is_newer, refused, unavailable};
 use crate::protocol::{Header, NO_REQUEST, PASS_HEADER, PATH, PairKey, RESPONSE_BYTES_MAX, Request, Response};
 use crate::{Result, Standby, paired_site};
 
@@ -148,9 +148,10 @@ impl Standby {
         self.observe(&header, true).await?;
         match response {
             Response::Failed(reason) => Err(refused(format_args!("{}: {reason}", link.address.url))),
-            _ if header.machine_version > link.header.machine_version && *request != Request::Hello => Err(refused(
-                "the primary has a newer release; upgrade the standby, and run `cairn upgrade finalize` there",
-            )),
+            // A primary of release 0.3.0 does not refuse an earlier version itself.
+            _ if header.machine_version > link.header.machine_version && *request != Request::Hello => {
+                Err(primary_is_newer())
+            }
             response => Ok((header, response, data)),
         }
     }

@@ -21,7 +21,7 @@ use cairn_state_machine::rows::role::SiteRole;
 use cairn_state_machine::rows::standby::{Pairing, Site, Tokens};
 use http::HeaderMap;
 
-use crate::error::{refused, unavailable};
+use crate::error::{primary_is_newer, refused, unavailable};
 use crate::protocol::{
     Head, Header, NO_REQUEST, Overview, PASS_HEADER, PartHash, RESPONSE_BYTES_MAX, Request, Response, SwitchObstacle,
     Update,
@@ -108,9 +108,9 @@ impl Standby {
             }
             _ if !site.tokens.agree_with(&peer.tokens) => Ok(Response::Diverged),
             // An earlier version would ignore what it does not know, such as the policy of a restricted key.
-            Request::Poll { .. } if peer.machine_version < self.deps.client.machine_version() => Err(refused(
-                "the primary has a newer release; upgrade the standby, and run `cairn upgrade finalize` there",
-            )),
+            Request::Poll { .. } if peer.machine_version < self.deps.client.machine_version() => {
+                Err(primary_is_newer())
+            }
             // The requests of a round may have the previous token, because the standby polls while rounds are running.
             Request::Poll { .. } if site.tokens.current != peer.tokens.current => {
                 Ok(Response::Token(site.tokens.current))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_admin_api::api::standby::{RolledBackSite, StandbyRole};
-use cairn_admin_api::format::standby::remedy;
+use cairn_admin_api::format::standby::{remedy, unsent_writes};
 use cairn_core::lock::Mutex;
 use cairn_core::{Clock, WallTime};
 use cairn_objects::MasterKeys;
@@ -380,6 +380,108 @@ fn switch_needs_the_master_keys_that_are_in_use() {
         assert_refused(pair.run(B, "promote", json!({})).await, "MISSING");
         pair.sites[B].master_keys.replace(&pair.sites[A].master_keys).unwrap();
         pair.run(B, "promote", json!({})).await.unwrap();
+    });
+}
+
+#[test]
+fn switch_after_a_downtime_of_the_primary_names_the_command_that_allows_it() {
+    story(async |pair| {
+        pair.lock_by_default().await;
+        pair.sites[A].cut_power().await;
+        wait(120).await;
+        pair.sites[A].start().await;
+        wait(70).await;
+        assert_refused(pair.run(B, "promote", json!({})).await, "`cairn raft confirm-clock --was-off`");
+        admin(&pair.client(A), "clock", json!({ "was_off": true })).await.unwrap();
+        pair.run(B, "promote", json!({})).await.unwrap();
+    });
+}
+
+#[test]
+fn mistaken_failover_is_reversed_as_the_refusal_says() {
+    story(async |pair| {
+        pair.fail_over().await;
+        ok(&pair.client(A), "PUT /first/b", &[], "only at A").await;
+        assert_refused(pair.run(A, "promote", json!({ "force": true })).await, "repeat the command then");
+        pair.cut(false);
+        wait(10).await;
+        assert_eq!(pair.sites[A].status().await.role, StandbyRole::Fenced);
+        pair.run(A, "promote", json!({ "force": true })).await.unwrap();
+        wait(10).await;
+        pair.run(B, "follow", json!({})).await.unwrap();
+        pair.assert_equal(B).await;
+        assert_eq!(get(&pair.client(B), "/first/b").await.unwrap(), "only at A");
+    });
+}
+
+#[test]
+fn unsent_snapshot_of_a_deleted_bucket_with_history_is_released_at_the_standby() {
+    story(async |pair| {
+        let settings = json!({ "window_seconds": 86_400, "guaranteed_seconds": 0 });
+        admin(&pair.client(A), "history/settings", json!({ "bucket": "first", "settings": settings })).await.unwrap();
+        wait_for_sync(&pair.client(B)).await;
+        pair.fail_over().await;
+        ok(&pair.client(A), "PUT /first/unsent", &[], "only at A").await;
+        ok(&pair.client(B), "DELETE /first/a", &[], "").await;
+        ok(&pair.client(B), "DELETE /first", &[], "").await;
+        pair.fail_back().await;
+
+        let [unsent] = &pair.sites[A].status().await.unsent[..] else { panic!("one bucket has unsent writes") };
+        let command = format!("`cairn bucket purge-history first --deleted --id {}`", unsent.bucket_id);
+        assert!(unsent_writes(unsent).next.contains(&command), "{unsent:?}");
+        let request = json!({ "bucket": "first", "id": unsent.bucket_id });
+        admin(&pair.sites[A].own(), "buckets/release-deleted", request).await.unwrap();
+        assert_eq!(pair.sites[A].status().await.unsent, []);
+    });
+}
+
+#[test]
+fn purge_says_that_the_other_site_keeps_its_own_history() {
+    story(async |pair| {
+        let settings = json!({ "window_seconds": 86_400, "guaranteed_seconds": 0 });
+        admin(&pair.client(A), "history/settings", json!({ "bucket": "first", "settings": settings })).await.unwrap();
+        wait_for_sync(&pair.client(B)).await;
+        let earlier = format!("/first--i{}-s3alias/a", pair.sites[B].log().applied_index().0);
+        ok(&pair.client(A), "DELETE /first/a", &[], "").await;
+        wait_for_sync(&pair.client(B)).await;
+
+        let (own, purge) = (pair.sites[B].own(), json!({ "bucket": "first", "key": "a" }));
+        assert_eq!(admin(&pair.client(A), "buckets/purge-history", purge.clone()).await.unwrap()["is_paired"], true);
+        wait_for_sync(&pair.client(B)).await;
+        get(&own, &earlier).await.unwrap();
+        admin(&own, "buckets/purge-history", purge).await.unwrap();
+        assert_eq!(get(&own, &earlier).await, Err(404));
+    });
+}
+
+#[test]
+fn fork_restores_the_versions_that_an_intruder_has_deleted() {
+    story(async |pair| {
+        let (a, own) = (pair.client(A), pair.sites[B].own());
+        let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+        ok(&a, "PUT /versioned", &[], "").await;
+        ok(&a, "PUT /versioned?versioning=", &[], enabled).await;
+        let mut queries = Vec::new();
+        for text in ["0", "1", "2"] {
+            let (_, headers, _) = s3(&a, "PUT /versioned/a", &[], text).await;
+            queries.push(format!("a?versionId={}", headers["x-amz-version-id"].to_str().unwrap()));
+        }
+        wait_for_sync(&own).await;
+        let moment = format!("i{}", pair.sites[B].log().applied_index().0);
+        for query in &queries {
+            ok(&a, &format!("DELETE /versioned/{query}"), &[], "").await;
+        }
+        ok(&a, "DELETE /versioned", &[], "").await;
+        pair.assert_equal(B).await;
+
+        pair.cut(true);
+        pair.run(B, "remove", json!({ "force": true })).await.unwrap();
+        admin(&own, "history/undelete", json!({ "bucket": "versioned" })).await.unwrap();
+        admin(&own, "history/fork", json!({ "bucket": "versioned", "name": "restored", "at": moment })).await.unwrap();
+        wait(10).await;
+        for (number, query) in queries.iter().enumerate() {
+            assert_eq!(get(&own, &format!("/restored/{query}")).await.unwrap(), number.to_string());
+        }
     });
 }
 

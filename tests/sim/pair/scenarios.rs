@@ -63,7 +63,7 @@ impl Pair {
         self.run(B, "promote", json!({ "force": true })).await.unwrap()
     }
 
-    async fn fail_back(&self) {
+    pub(super) async fn fail_back(&self) {
         self.cut(false);
         self.run(A, "follow", json!({})).await.unwrap();
         self.assert_equal(A).await;
@@ -93,7 +93,7 @@ impl Pair {
         ok(&self.client(A), &format!("PUT /locked/{key}"), &COMPLIANCE, "a record").await;
     }
 
-    async fn lock_by_default(&self) {
+    pub(super) async fn lock_by_default(&self) {
         let default = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
             <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
         self.put_locked("a").await;

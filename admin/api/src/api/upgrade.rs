@@ -15,7 +15,7 @@ pub struct UpgradeStatus {
     pub blockers: Vec<String>,
     /// All registered nodes.
     pub nodes: Vec<NodeRelease>,
-    /// After a finalization, what it has left for the operator to do.
+    /// Before a finalization, what the operator should do first. After one, what it has left for the operator to do.
     #[serde(default)]
     pub warnings: Vec<String>,
 }

@@ -30,11 +30,12 @@ pub async fn plan(cx: &Context<'_>) -> Result<Reply> {
     let body = cx.admin(endpoints::GET_STATUS, &Empty {}).await.map(|status| match status.upgrade {
         UpgradeStatus { target: None, .. } => ui::notice(Tone::Good, "There is no upgrade to finalize."),
         UpgradeStatus { blockers, .. } if !blockers.is_empty() => ui::notice(Tone::Warning, list(&blockers)),
-        UpgradeStatus { version, target: Some(target), .. } => {
+        UpgradeStatus { version, target: Some(target), warnings, .. } => {
             let form = Form::new(url!("upgrade", version = target), TITLE, Command::new("cairn upgrade finalize"));
             form.confirm("finalize").fields(html! {
                 p { "This raises the state machine version from " (version) " to " (target) ", and enables the new features." }
                 (ui::notice(Tone::Warning, "No node can return to the previous release afterwards."))
+                @if !warnings.is_empty() { (ui::notice(Tone::Warning, list(&warnings))) }
             })
         }
     });
