@@ -8,7 +8,7 @@ use cairn_admin_api::api::drive::{Drive, DriveRequest, DriveState};
 use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::client::Client;
-use cairn_admin_api::format::{advice, bytes, counted, jobs};
+use cairn_admin_api::format::{advice, bytes, counted, jobs, safety};
 use cairn_admin_api::{Empty, endpoints};
 use clap::Args;
 
@@ -161,13 +161,11 @@ fn render_plan(plan: &DrainPlan) -> String {
     if plan.chunks > 0 {
         text.line(format!("  available space: {}", bytes(plan.headroom_bytes)));
     }
-    text.line(format!(
-        "  data survives the loss of {} during and after the drain",
-        counted(plan.survives_drives, "drive")
-    ));
+    text.line(format!("  data {} during and after the drain", safety::survival(plan.survives_drives)));
     let (now, after) = (plan.survives_nodes_now, plan.survives_nodes_after);
     if now > 0 {
-        text.line(format!("  data survives the loss of {} now, and of {after} afterwards", counted(now, "node")));
+        let [now, after] = [now, after].map(|nodes| safety::losses(nodes, "node"));
+        text.line(format!("  data survives the loss of {now} now, and of {after} afterwards"));
     }
     text.into()
 }

@@ -8,7 +8,7 @@ use cairn_admin_api::api::profile::{
     RemoteClassRequest,
 };
 use cairn_admin_api::client::Client;
-use cairn_admin_api::format::{bytes, counted, tiers};
+use cairn_admin_api::format::{bytes, counted, safety, tiers};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Geometry;
 use clap::{Args, Subcommand};
@@ -162,11 +162,8 @@ async fn put(
             eprintln!("Existing stripes are re-encoded now if that adds parity or widens them.");
         }
         if survives < current.survives {
-            eprintln!(
-                "New data will survive only {} instead of {}.",
-                counted(survives, "drive failure"),
-                current.survives
-            );
+            let (now, afterwards) = (safety::survival(current.survives), safety::survival(survives));
+            eprintln!("New data now {now}. After this change, it {afterwards}.");
         }
         output::confirm(yes, "Continue?")?;
     }
@@ -221,7 +218,7 @@ fn render_plan(plan: &ProfilePlan) -> String {
         "  up to {read} will be re-encoded into {written}; {free} is free, and the old data is reclaimed afterwards"
     ));
     text.line(format!("  this takes about {} on idle drives", duration::elapsed(plan.seconds)));
-    text.line(format!("  once re-encoded, an object survives {}{warning}", counted(survives, "drive failure")));
+    text.line(format!("  once re-encoded, an object {}{warning}", safety::survival(*survives)));
     if plan.loses_failure_domains {
         text.line("  it then survives FEWER FAILURES OF NODES OR ZONES THAN NOW; a larger share of parity avoids that");
     }
@@ -247,7 +244,7 @@ fn render(profiles: &Profiles) -> String {
         table.row(&[
             &profile.class,
             &profile.geometry,
-            &counted(profile.survives, "drive"),
+            &safety::tolerance(profile.survives),
             &format!("{:.2}", profile.overhead),
             &tiers::drives(&profile.usage),
             &or_dash(profile.usage.stored_bytes.map(bytes)),

@@ -190,9 +190,17 @@ fn add_stored(text: &mut Text, status: &ClusterStatus) {
     text.field("Stored", parts.join("; "));
 }
 
-/// Formats a count as another choice in a sentence, such as `, or 2 zones`. `None` gives an empty string.
-fn alternative(count: Option<u8>, noun: &str) -> String {
-    count.map_or_else(String::new, |count| format!(", or {}", counted(count, noun)))
+/// Continues `survives the loss of 2 more drives` with ever larger units, as in `, or 1 node, but not of a zone`.
+fn alternatives(units: &[(Option<u8>, &str)]) -> String {
+    let mut text = String::new();
+    for (count, unit) in units {
+        match count {
+            None => {}
+            Some(0) => return format!("{text}, but not of a {unit}"),
+            Some(count) => text += &format!(", or {}", counted(count, unit)),
+        }
+    }
+    text
 }
 
 fn redundancy(status: &ClusterStatus) -> String {
@@ -211,9 +219,8 @@ fn redundancy(status: &ClusterStatus) -> String {
         }
         Some(0) => safety::margin(0),
         Some(drives) => {
-            let nodes = alternative(margin.nodes.filter(|_| status.nodes.len() > 1), "node");
-            let zones = alternative(margin.zones, "zone");
-            format!("{}{nodes}{zones}", safety::margin(drives))
+            let nodes = margin.nodes.filter(|_| status.nodes.len() > 1);
+            safety::margin(drives) + &alternatives(&[(nodes, "node"), (margin.zones, "zone")])
         }
     }
 }
@@ -277,7 +284,7 @@ fn nodes_summary(status: &ClusterStatus) -> String {
     };
     let writes = match margin.nodes.unwrap_or(0) {
         0 => "writes stop if a voter fails".to_owned(),
-        nodes => format!("writes survive the loss of {nodes} more{}", alternative(margin.zones, "zone")),
+        nodes => format!("writes survive the loss of {nodes} more{}", alternatives(&[(margin.zones, "zone")])),
     };
     format!(
         "{} of {} alive{storage_only}, {} (target {}), {writes}",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cairn_admin_api::api::node::{LeaderZone, Node, SetZoneRequest};
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::format::{bytes, safety};
 use cairn_admin_api::{Empty, endpoints};
 use clap::Subcommand;
 use serde::Serialize;
@@ -139,12 +139,13 @@ fn render(zones: &Zones) -> String {
              `cairn node ls`, and ZONE is your name for its rack or site)\n".to_owned()
         }
         (Some(data), Some(metadata)) => format!(
-            "data survives the loss of {}, and writes survive the loss of {metadata}\n",
-            counted(data, "more zone")
+            "data survives the loss of {}, and writes survive the loss of {}\n",
+            safety::losses(data.into(), "more zone"),
+            safety::losses(metadata.into(), "zone")
         ),
         (None, Some(metadata)) => format!(
             "writes survive the loss of {}; there is no data, or its redundancy is still being checked\n",
-            counted(metadata, "zone")
+            safety::losses(metadata.into(), "zone")
         ),
         (_, None) => String::new(),
     };
@@ -188,7 +189,7 @@ mod tests {
         });
         assert!(text.lines().nth(1).unwrap().trim_start().starts_with('-'), "{text}");
         assert!(text.contains("10.0.0.1:7000 10.0.0.2:7000"), "{text}");
-        assert!(text.contains("loss of 1 more zone, and writes survive the loss of 0"), "{text}");
+        assert!(text.contains("loss of 1 more zone, and writes survive the loss of no zone"), "{text}");
         let one = Zones { zones: zones[..1].to_vec(), ..Zones::default() };
         assert!(render(&one).contains("cairn zone set"));
     }

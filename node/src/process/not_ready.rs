@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::quorum::NoQuorumReport;
 use cairn_core::admission::Slots;
 use cairn_core::task::essential;
 use cairn_gateway::diagnostics::{self, LocalCaller};
 use cairn_gateway::tls::Tls;
 use cairn_gateway::{HealthCheck, SignatureContext};
 use cairn_metadata::MetadataNode;
-use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::{Row as _, RowError};
 use http::{HeaderValue, Request, Response, StatusCode, header, request};
 use http_body_util::{Either, Full};
 use hyper::body::{Body as _, Incoming};
@@ -27,8 +28,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::metrics::halted;
 use crate::metrics::listener::scrape_response;
+use crate::metrics::not_serving;
 use crate::start::phase::{Phase, StartingNode, Startup};
 use crate::status::quorum::{LocalState, report_body};
 
@@ -103,15 +104,22 @@ async fn serve_connection(
         let health = HealthCheck::from_request(&request);
         let (phase, (head, body)) = (startup.phase(), request.into_parts());
         let bodiless = body.is_end_stream();
+        let is_scrape = port == Port::Metrics && head.uri.path() == "/metrics";
         async move {
             let diagnosis = match (health, &phase) {
                 (Some(check), _) => Some(check.respond(async { Err(phase.message().into_owned()) }).await),
                 (None, Phase::Quorum(starting_node)) if diagnostics::is_match(&head) => {
                     diagnose(starting_node, &head, bodiless).await
                 }
-                (None, Phase::Halted { .. }) if port == Port::Metrics && head.uri.path() == "/metrics" => {
-                    return Ok(scrape_response(halted::text()).map(Either::Right));
+                (None, Phase::Halted { .. }) if is_scrape => {
+                    return Ok(scrape_response(not_serving::halted()).map(Either::Right));
                 }
+                (None, Phase::Quorum(starting_node)) if is_scrape => match report(starting_node).await {
+                    Ok(report) if report.quorum.is_lost() => {
+                        return Ok(scrape_response(not_serving::without_quorum(report.problems)).map(Either::Right));
+                    }
+                    Ok(_) | Err(_) => None,
+                },
                 _ => None,
             };
             let response = diagnosis.map(|response| response.map(Either::Left));
@@ -134,7 +142,7 @@ async fn diagnose(
     head: &request::Parts,
     bodiless: bool,
 ) -> Option<diagnostics::Response> {
-    let StartingNode { store, cluster_view, drives, local_drives, secret_cipher, clock } = starting_node;
+    let StartingNode { store, secret_cipher, clock, .. } = starting_node;
     let node = &store.node;
     let context = SignatureContext { bodiless, region: None, now: clock.wall() };
     let caller = diagnostics::authenticate(head, context, &node.local_rows(), secret_cipher);
@@ -145,10 +153,15 @@ async fn diagnose(
         LocalCaller::Rejected | LocalCaller::Unverified => return Some(diagnostics::denied()),
     }
     let has_leader = |nodes: &[Node]| node.status().leader.is_some() || nodes.iter().any(Node::is_alive);
-    match (LocalState { node, cluster_view, drives, local_drives, clock: &**clock, ready: false }).report().await {
+    match report(starting_node).await {
         Ok(report) if !report.quorum.is_lost() && has_leader(&report.nodes) => None,
         report => Some(diagnostics::reported(report_body(report))),
     }
+}
+
+async fn report(starting_node: &StartingNode) -> Result<NoQuorumReport, RowError> {
+    let StartingNode { store, cluster_view, drives, local_drives, clock, .. } = starting_node;
+    LocalState { node: &store.node, cluster_view, drives, local_drives, clock: &**clock, ready: false }.report().await
 }
 
 /// Whether the local rows contain the cluster, and with it a root key. A node that is still joining does not have them yet.

@@ -31,8 +31,8 @@ pub fn describe(
     let has_standby = Site::read(rows)?.is_some_and(|site| site.is_primary() && site.pairing == Pairing::Paired);
     if status.target.is_some() && has_standby {
         status.warnings.push(
-            "finalize the upgrade at the standby site first. While this site has a later version than the standby, the standby \
-             copies nothing, not even revocations"
+            "finalize the upgrade at the standby site first, unless you have done so. While this site has a later version \
+             than the standby, the standby copies nothing, not even revocations"
                 .to_owned(),
         );
     }

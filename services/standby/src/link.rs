@@ -178,6 +178,13 @@ impl Standby {
             if self.has_version_13() && site.state.term != peer.state.term && before.rolled_back != Some(older) {
                 self.change([StandbyChange::Report(SyncReport { rolled_back: Some(older), ..before })]).await?;
             }
+        } else if (site.state.role, peer.state.role) == (SiteRole::Primary, SiteRole::Primary) {
+            // The other site has seen this site's higher term in the request, and has not stepped down.
+            self.report_problem(
+                "the other site is still a primary, because it has ended the pairing or cannot write its log. Send clients to only \
+                 one of the sites. If it has ended the pairing, run `cairn standby rm` here",
+            )
+            .await?;
         } else if site.state.role.sends() && peer.state.role == SiteRole::Fenced {
             let problem = Some("the other site is fenced, and its status says what to do".to_owned());
             let is_current = peer.state.term == site.state.term && self.has_version_13();

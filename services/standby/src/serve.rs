@@ -84,8 +84,9 @@ impl Standby {
         match request {
             Request::Hello => Ok(Response::Done),
             _ if site.pairing == Pairing::Removed => Err(refused(
-                "it has ended the pairing with `cairn standby rm`. If you did not do that, keep this site's drives, and see \"Recover from an \
-                 intruder\" in docs/how-to/standby.md. Otherwise, to follow it again, start with empty drives and a new state directory",
+                "it has ended the pairing. If you did not do that, keep this site's drives, and see \"Recover from an intruder\" in \
+                 docs/how-to/standby.md. Otherwise, to follow it again, start with empty drives and a new state directory. To continue \
+                 without it, run `cairn standby rm --force`",
             )),
             _ if !site.state.role.sends() => Err(refused(
                 "it is not the primary; if neither site is, run `cairn standby promote --force` at the one with the newer data",

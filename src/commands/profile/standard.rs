@@ -9,7 +9,7 @@ use cairn_admin_api::api::profile::{GeometryChange, PutProfileRequest, StandardP
 use cairn_admin_api::api::repair::{RepairCommand, RepairJobKind};
 use cairn_admin_api::api::verdict::FindingKind;
 use cairn_admin_api::client::Client;
-use cairn_admin_api::format::{bytes, counted, jobs};
+use cairn_admin_api::format::{bytes, counted, jobs, safety};
 use cairn_admin_api::{Empty, endpoints};
 use clap::Args;
 use serde::Serialize;
@@ -62,7 +62,7 @@ fn render(change: &GeometryChange) -> String {
             when,
             &effect.geometry,
             &counted(effect.drives, "drive"),
-            &counted(effect.survives, "drive"),
+            &safety::tolerance(effect.survives),
             &bytes(effect.usable_bytes),
         ]);
     }

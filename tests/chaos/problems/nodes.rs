@@ -13,6 +13,11 @@ pub fn no_quorum(site: &mut Site) {
     site.testbed.kill("two");
     site.testbed.kill("three");
     site.see();
+    // After a power failure, the first node starts without a quorum.
+    site.testbed.kill("one");
+    site.testbed.launch_with("one", FAST_BACKUPS, std::process::Stdio::inherit());
+    site.until_status("the starting node reports", |status| status["problems"][0]["name"] == "no-quorum");
+    site.see();
     site.is_told("Start at least 1 of the voters");
     site.start("two");
     site.start("three");

@@ -415,6 +415,27 @@ fn mistaken_failover_is_reversed_as_the_refusal_says() {
 }
 
 #[test]
+fn site_whose_standby_has_left_by_force_is_told_how_to_end_the_pairing() {
+    for is_promoted_again in [false, true] {
+        story(async |pair| {
+            pair.run(B, "remove", json!({ "force": true })).await.unwrap();
+            wait(10).await;
+            assert!(remedy(&pair.sites[A].status().await).unwrap().contains("`cairn standby rm --force`"));
+            assert_refused(pair.run(A, "follow", json!({})).await, "`cairn standby rm --force`");
+            if is_promoted_again {
+                pair.run(A, "promote", json!({ "force": true })).await.unwrap();
+                wait(10).await;
+                assert!(pair.sites[A].status().await.problem.unwrap().contains("run `cairn standby rm` here"));
+            }
+            pair.run(A, "remove", json!({ "force": !is_promoted_again })).await.unwrap();
+            wait(400).await;
+            assert!(!pair.has_lapse(A).await);
+            ok(&pair.client(A), "PUT /first/b", &[], "b").await;
+        });
+    }
+}
+
+#[test]
 fn unsent_snapshot_of_a_deleted_bucket_with_history_is_released_at_the_standby() {
     story(async |pair| {
         let settings = json!({ "window_seconds": 86_400, "guaranteed_seconds": 0 });

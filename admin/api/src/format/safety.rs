@@ -139,6 +139,21 @@ pub fn margin(drives: i32) -> String {
     }
 }
 
+/// How many drives a geometry may lose, as the rest of a sentence.
+pub fn survival(drives: usize) -> String {
+    if drives > 0 { format!("survives the loss of {}", counted(drives, "drive")) } else { margin(0) }
+}
+
+/// How many drives a geometry may lose, for a table.
+pub fn tolerance(drives: usize) -> String {
+    if drives > 0 { counted(drives, "drive") } else { "no redundancy".to_owned() }
+}
+
+/// How many nodes or zones may be lost, as in `survives the loss of 1 node`. `unit` is the noun in the singular.
+pub fn losses(count: usize, unit: &str) -> String {
+    if count > 0 { counted(count, unit) } else { format!("no {unit}") }
+}
+
 /// The findings that a startup banner shows. It omits those that are normal just after a start.
 pub fn banner_lines(verdict: &Verdict) -> impl Iterator<Item = String> {
     use FindingKind::{BelowProfile, DriveFailed, NoParity, ReducedWrites, SharedDisk};

@@ -56,7 +56,8 @@ pub fn remedy(status: &StandbyStatus) -> Option<String> {
             "Run `cairn standby promote --force` here, and then `cairn standby follow` at the other site."
         }
         (StandbyRole::Fenced, None) => {
-            "Run `cairn standby follow` to make this site the standby. If it should be the primary, run `cairn standby promote --force`."
+            "Run `cairn standby follow` to make this site the standby. If it should be the primary, run `cairn standby promote --force`. \
+             If the other site has ended the pairing, run `cairn standby rm --force` instead; both sites then accept writes."
         }
         (StandbyRole::Primary | StandbyRole::Standby, Some(RolledBackSite::This)) => {
             "Run `cairn standby promote --force` at the other site, and then `cairn standby follow` here."

@@ -1,7 +1,7 @@
 //! The storage profile of a bucket. A change shows its plan first.
 
 use cairn_admin_api::api::profile::{ApplyProfileRequest, Profile, ProfilePlan, ProfilePlanRequest, Profiles};
-use cairn_admin_api::format::{bytes, counted, duration};
+use cairn_admin_api::format::{bytes, duration, safety};
 use cairn_admin_api::{Empty, endpoints};
 use maud::{Markup, html};
 
@@ -17,7 +17,7 @@ pub fn class_of<'a>(profiles: &'a Profiles, bucket: &str) -> &'a str {
 }
 
 fn describe(Profile { geometry, survives, overhead, .. }: &Profile) -> String {
-    format!("{geometry} survives {} and uses {overhead:.2} times the space", counted(survives, "drive failure"))
+    format!("{geometry} {} and uses {overhead:.2} times the space", safety::survival(*survives))
 }
 
 pub async fn row(cx: &Context<'_>, bucket: &str) -> Markup {
@@ -59,7 +59,7 @@ pub async fn plan(cx: &Context<'_>) -> Result<Reply> {
             dt { "Re-encoding" } dd { "Up to " (bytes(plan.bytes)) " into " (bytes(plan.written_bytes)) }
             dt { "Free space" } dd { (bytes(plan.free_bytes)) }
             dt { "Duration" } dd { "About " (duration::elapsed(plan.seconds)) " on idle drives" }
-            dt { "Afterwards" } dd { "An object survives " (counted(plan.survives, "drive failure")) }
+            dt { "Afterwards" } dd { "An object " (safety::survival(plan.survives)) }
         }
         p { "The bucket stays available. The old data is reclaimed afterwards." }
         @if plan.loses_failure_domains { (ui::notice(Tone::Warning, "This profile survives fewer failures of nodes or zones than the current one.")) }

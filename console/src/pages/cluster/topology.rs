@@ -6,7 +6,7 @@ use cairn_admin_api::api::node::{Node, RemoveNodeRequest};
 use cairn_admin_api::api::profile::{GeometryChange, PutProfileRequest, StandardPlanRequest};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::format::advice::drive_argument;
-use cairn_admin_api::format::{bytes, counted, duration};
+use cairn_admin_api::format::{bytes, counted, duration, safety};
 use cairn_admin_api::{Empty, endpoints};
 use http::StatusCode;
 use maud::{Markup, html};
@@ -58,12 +58,12 @@ fn drain_plan(plan: &DrainPlan) -> Markup {
                 dd { (counted(plan.drives_remaining, "other drive")) " with " (bytes(plan.headroom_bytes)) " free" }
                 @if let Some(seconds) = plan.seconds { dt { "Duration" } dd { (duration::estimate(seconds)) } }
                 dt { "Redundancy" }
-                dd { "Survives the loss of " (counted(plan.survives_drives, "drive")) " during and after the drain" }
+                dd { "The data " (safety::survival(plan.survives_drives)) " during and after the drain" }
             }
         }
         @if !plan.undo && now > 0 {
             (ui::notice(if after < now { Tone::Warning } else { Tone::Good }, html! {
-                "The data survives the loss of " (counted(now, "node")) " now, and of " (after) " afterwards."
+                "The data survives the loss of " (counted(now, "node")) " now, and of " (safety::losses(after, "node")) " afterwards."
             }))
         }
     }
@@ -165,7 +165,7 @@ fn geometry_offer(change: &GeometryChange) -> Markup {
         @for (when, effect) in [("Now", &change.from), ("Afterwards", &change.to)] {
             tr {
                 td { (when) ": " (text(&effect.geometry)) }
-                td { (counted(effect.survives, "drive")) }
+                td { (safety::tolerance(effect.survives)) }
                 td.number { (bytes(effect.usable_bytes)) }
             }
         }
