@@ -2,13 +2,15 @@
 
     target/tmp/clients/venv/bin/python -B benches/aging.py target/release/cairn [COMMITS [NODES]]
 
-A million commits are the default. The first tenth is compared with the last, after the log has reached its limit. Set TMPDIR to an
-ext4 loop device of 2 GiB that is mounted with nobarrier: that avoids waiting for syncs, and checkpoints are more frequent on a small drive.
-Use an idle machine, because other load can triple the CPU time. Exits with 1 if anything grows by a quarter or more.
+A million commits are the default. The last tenth is compared with the first tenth of a second, new installation, after the logs of both
+have reached their limit. The two take turns, so that a change in the speed of the machine affects both. Set TMPDIR to an ext4 loop
+device of 4 GiB that is mounted with nobarrier: that avoids waiting for syncs, and checkpoints are more frequent on a small drive.
+Exits with 1 if anything grows by a quarter or more.
 """
 
 import contextlib
 import os
+import statistics
 import sys
 import tempfile
 from pathlib import Path
@@ -21,6 +23,7 @@ PROGRAM = os.path.abspath(sys.argv[1])
 COMMITS = int(sys.argv[2]) if len(sys.argv) > 2 else 1_000_000
 NODE_COUNTS = [int(sys.argv[3])] if len(sys.argv) > 3 else [1, 3]
 STEP = 500
+STARTS = 8
 GROWTH_MAX = 1.25
 MIB = 2**20
 
@@ -52,15 +55,14 @@ class Load:
         for number in range(STEP):
             self.client.request("PUT", f"/aging/{number % 16}", os.urandom(100))
 
-    def run(self, commits):
-        """Returns the peaks of disk space and memory, and the CPU time for a request, each summed over the nodes."""
-        disk, memory, cpu = 0, 0, sum(map(cpu_seconds, self.nodes))
-        for _ in range(commits // STEP):
-            self.step()
-            disk = max(disk, sum(allocated_bytes(node.drives[0]) for node in self.nodes))
-            memory = max(memory, sum(proc_field(node, "status", "VmRSS:") for node in self.nodes))
-        cpu = (sum(map(cpu_seconds, self.nodes)) - cpu) / commits
-        return {"disk space, MiB": disk / MIB, "resident memory, MiB": memory / 1024, "CPU for a request, µs": cpu * 1e6}
+    def measured_step(self):
+        """Returns the disk space, the memory and the CPU time for a request, each summed over the nodes."""
+        before = sum(map(cpu_seconds, self.nodes))
+        self.step()
+        cpu = (sum(map(cpu_seconds, self.nodes)) - before) / STEP
+        disk = sum(allocated_bytes(node.drives[0]) for node in self.nodes)
+        memory = sum(proc_field(node, "status", "VmRSS:") for node in self.nodes)
+        return disk / MIB, memory / 1024, cpu * 1e6
 
     def until_purged(self):
         """Writes until the last node has purged its log, which it does after a checkpoint."""
@@ -80,24 +82,9 @@ class Load:
         return proc_field(self.nodes[-1], "io", "rchar:") / MIB
 
 
-def measure(nodes):
-    load = Load(nodes)
-    load.client.request("PUT", "/aging")
-    load.until_purged()
-    first_start = load.restart()
-    load.until_purged()
-    first = load.run(COMMITS // 10) | {"read by a start, MiB": first_start}
-    load.run(COMMITS * 8 // 10)
-    last = load.run(COMMITS // 10)
-    last["read by a start, MiB"] = load.restart()
-    print(f"{len(nodes)} node(s), {COMMITS} commits")
-    for name in first:
-        print(f"  {name:24}{first[name]:9.1f}{last[name]:9.1f}{last[name] / first[name]:7.2f}", flush=True)
-    return all(last[name] < GROWTH_MAX * first[name] for name in first)
-
-
-results = []
-for node_count in NODE_COUNTS:
+@contextlib.contextmanager
+def installation(node_count):
+    """Yields the load of a new installation whose log has reached its limit."""
     with tempfile.TemporaryDirectory() as home, contextlib.ExitStack() as stack:
         nodes = []
         for number in range(node_count):
@@ -109,5 +96,34 @@ for node_count in NODE_COUNTS:
         if node_count > 1:
             configure_cluster(nodes)
         start(*nodes)
-        results.append(measure(nodes))
+        load = Load(nodes)
+        load.client.request("PUT", "/aging")
+        load.until_purged()
+        load.until_purged()
+        yield load
+
+
+def measure(node_count):
+    with installation(node_count) as old:
+        for _ in range(COMMITS * 9 // 10 // STEP):
+            old.step()
+        with installation(node_count) as new:
+            old.client.connection.close()
+            turns = [(new.measured_step(), old.measured_step()) for _ in range(COMMITS // 10 // STEP)]
+            figures = []
+            for load, steps in zip([new, old], zip(*turns)):
+                load.client.connection.close()
+                disk, memory, cpu = zip(*steps)
+                # A start scans the newest segment of the log, so one start reads up to twice as much as the next.
+                starts = [load.restart() for _ in range(STARTS)]
+                print("read by each start, MiB:", *(f"{read:.1f}" for read in starts))
+                figures.append([max(disk), max(memory), statistics.mean(cpu), statistics.mean(starts)])
+    print(f"{node_count} node(s), {COMMITS} commits")
+    names = ["disk space, MiB", "resident memory, MiB", "CPU for a request, µs", "read by a start, MiB"]
+    for name, first, last in zip(names, *figures):
+        print(f"  {name:24}{first:9.1f}{last:9.1f}{last / first:7.2f}", flush=True)
+    return all(last < GROWTH_MAX * first for first, last in zip(*figures))
+
+
+results = [measure(node_count) for node_count in NODE_COUNTS]
 sys.exit(not all(results))
