@@ -81,6 +81,7 @@ fn add_extent(text: &mut Text, Extent { id, offset, length, compressed_length, r
     };
     let redundancy = match stripe.survives {
         None => "currently unreadable".to_owned(),
+        Some(0) => "has no redundancy".to_owned(),
         Some(losses) => format!("survives the loss of {}", counted(losses, "chunk")),
     };
     text.line(format!(

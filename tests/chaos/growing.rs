@@ -154,6 +154,39 @@ async fn until_writes_resume(server: &Server) {
     until_node("writes resume", async || put(&server.s3(), 0).await).await;
 }
 
+/// Takes both parts of the step, and checks that the bucket counts as unprotected between them.
+async fn discard_history_as_advised(server: &Server) {
+    let discard = advice_for(server, "guaranteed_history", "cairn bucket history").await;
+    let protect = printed(&server.cli(&["status"]).0, &format!("cairn bucket history {BUCKET} --window 7d"));
+    paste(server, &discard).await;
+    let discarded = status_when(server, |status| status["stored"]["past_bytes"] == 0).await;
+    assert_eq!(discarded["stored"]["buckets_with_undo"], 0);
+    assert!(paste(server, &protect).await.contains("window 7d, guaranteed 7d"));
+    assert_eq!(status(server)["stored"]["buckets_with_undo"], 1);
+}
+
+/// On a disk of this size, the warning begins before the server releases anything by itself.
+#[test]
+fn advice_for_a_nearly_full_disk_releases_history_and_names_the_backup() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    run("growing::advice_for_a_nearly_full_disk_releases_history_and_names_the_backup", async |home| {
+        let server = start_with_objects(home, 800, 70).await;
+        paste(&server, &format!("cairn bucket history {BUCKET} --window 7d")).await;
+        delete_all(&server, 70).await;
+        let [backup, key] = ["backup", "key"].map(|name| home.join(name).display().to_string());
+        fs::create_dir(&backup).unwrap();
+        paste(&server, &format!("cairn backup enable {backup} --key-file {key} --yes")).await;
+        let free_bytes = status(&server)["capacity"]["drives"][0]["free_bytes"].as_u64().unwrap();
+        fs::write(home.join("first/other"), vec![1; (free_bytes - 66 * MIB) as usize]).unwrap();
+
+        let status = status_when(&server, |status| status["capacity"]["state"] == "nearly_full").await;
+        assert!(status["problems"].to_string().contains("The external backup keeps deleted data"), "{status:#}");
+        discard_history_as_advised(&server).await;
+    });
+}
+
 #[test]
 fn advice_for_a_disk_that_history_has_filled_works() {
     run("growing::advice_for_a_disk_that_history_has_filled_works", async |home| {
@@ -169,11 +202,8 @@ fn advice_for_a_disk_that_history_has_filled_works() {
         let removal = advice_for(&server, "snapshots", "cairn snapshot rm").await;
         assert!(!server.cli(&["status"]).0.contains("--guaranteed"), "a lower guarantee would free nothing yet");
         paste(&server, &removal.replace("NAME", "full")).await;
-        let command = advice_for(&server, "guaranteed_history", "cairn bucket history").await;
-        let guarantee = printed(&server.cli(&["status"]).0, &format!("cairn bucket history {BUCKET} --guaranteed 7d"));
-        paste(&server, &command).await;
+        discard_history_as_advised(&server).await;
         until_writes_resume(&server).await;
-        paste(&server, &guarantee).await;
     });
 }
 

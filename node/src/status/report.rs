@@ -221,7 +221,8 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
         let uploads = BucketUploadsRow::get(rows, &id)?.unwrap_or_default();
         total.upload_bytes = total.upload_bytes.saturating_add(uploads.bytes);
         let Some(row) = BucketRow::get(rows, &id)? else { continue };
-        let has_history = HistoryRow::get(rows, &id)?.is_some_and(|history| history.configured().is_some());
+        let settings = HistoryRow::get(rows, &id)?.and_then(|history| history.configured());
+        let has_history = settings.is_some_and(|it| it.window > 0 || it.schedule.is_some());
         total.buckets_with_undo += u64::from(has_history || row.versioning == bucket::Versioning::Enabled);
         let Some(quota) = row.quota else { continue };
         let usage = bucket::Usage::of(&ledger, &uploads);

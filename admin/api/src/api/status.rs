@@ -226,9 +226,18 @@ pub struct SpaceHolder {
     pub bucket: String,
     /// Its size, without parity.
     pub bytes: u64,
-    /// For `guaranteed_history`, the period that is guaranteed.
+    /// The id of that bucket, which tells deleted buckets of the same name apart.
+    #[serde(default)]
+    pub bucket_id: String,
+    /// For a bucket's history, its window.
+    #[serde(default)]
+    pub window_seconds: u64,
+    /// For a bucket's history, the period that is guaranteed.
     #[serde(default)]
     pub guaranteed_seconds: u64,
+    /// For how long the external backup keeps data on the drives after it has been released.
+    #[serde(default)]
+    pub backup_window_seconds: u64,
 }
 
 /// What holds space.

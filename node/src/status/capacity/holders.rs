@@ -6,10 +6,10 @@
 
 use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::status::{ClusterStatus, HolderKind, SpaceHolder};
-use cairn_core::Geometry;
+use cairn_core::{BucketId, Geometry};
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
-use cairn_state_machine::rows::history::{DeletedBucketRow, HistoryRow};
+use cairn_state_machine::rows::history::{DeletedBucketRow, HistoryRow, HistorySettings};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 
@@ -53,7 +53,10 @@ pub(super) fn largest(
     };
     let in_rows = status.stored.versions.saturating_mul(ROW_BYTES).saturating_add(status.stored.bytes_in_metadata);
     let fullest = fullest.map(|it| Filesystem { chunk_bytes: it.chunk_bytes.saturating_add(in_rows), ..it });
-    Ok(decide(largest_in_ledgers(rows)?, keeper_of_garbage(rows, status)?, sizes, fullest))
+    let backup_window_seconds =
+        BackupRow::of(rows, BackupTarget::External)?.destination.map_or(0, |it| it.window_seconds);
+    let largest = SpaceHolder { backup_window_seconds, ..largest_in_ledgers(rows)? };
+    Ok(decide(largest, keeper_of_garbage(status, backup_window_seconds), sizes, fullest))
 }
 
 fn decide(
@@ -83,24 +86,26 @@ fn decide(
 
 fn largest_in_ledgers(rows: &impl RowSource) -> Result<SpaceHolder, RowError> {
     let mut largest = SpaceHolder::default();
-    let mut consider = |kind, bucket: &BucketRow, bytes, guaranteed_seconds| {
+    let mut consider = |kind, (id, bucket): (BucketId, &BucketRow), bytes, settings: Option<HistorySettings>| {
         if bytes > largest.bytes {
-            largest = SpaceHolder { kind, bucket: bucket.name.to_string(), bytes, guaranteed_seconds };
+            let (window_seconds, guaranteed_seconds) = settings.map_or((0, 0), |it| (it.window, it.guaranteed));
+            let (bucket, bucket_id) = (bucket.name.to_string(), id.to_string());
+            let holder = SpaceHolder { kind, bucket, bucket_id, bytes, ..SpaceHolder::default() };
+            largest = SpaceHolder { window_seconds, guaranteed_seconds, ..holder };
         }
     };
-    for (id, bucket) in BucketRow::all(rows)? {
-        let history = HistoryRow::get(rows, &id)?;
+    for (id, row) in BucketRow::all(rows)? {
+        let (bucket, history) = ((id, &row), HistoryRow::get(rows, &id)?);
         let bytes = BucketLedgerRow::get(rows, &id)?.unwrap_or_default().bytes;
-        consider(objects_kind(&bucket, history.as_ref()), &bucket, bytes, 0);
-        consider(HolderKind::Uploads, &bucket, BucketUploadsRow::get(rows, &id)?.unwrap_or_default().bytes, 0);
+        consider(objects_kind(&row, history.as_ref()), bucket, bytes, None);
+        consider(HolderKind::Uploads, bucket, BucketUploadsRow::get(rows, &id)?.unwrap_or_default().bytes, None);
         if let Some(history) = history.filter(|history| history.settings.is_some()) {
-            let guaranteed = history.configured().map_or(0, |settings| settings.guaranteed);
-            consider(history_kind(&history), &bucket, history.past_bytes, guaranteed);
+            consider(history_kind(&history), bucket, history.past_bytes, history.configured());
         }
     }
     for (id, deleted) in DeletedBucketRow::all(rows)? {
         let bytes = HistoryRow::get(rows, &id)?.map_or(0, |history| history.past_bytes);
-        consider(HolderKind::DeletedBucket, &deleted.row, bytes, 0);
+        consider(HolderKind::DeletedBucket, (id, &deleted.row), bytes, None);
     }
     Ok(largest)
 }
@@ -130,12 +135,14 @@ fn history_kind(history: &HistoryRow) -> HolderKind {
 }
 
 /// What keeps the garbage for long, if anything does.
-fn keeper_of_garbage(rows: &impl RowSource, status: &ClusterStatus) -> Result<Option<HolderKind>, RowError> {
+fn keeper_of_garbage(status: &ClusterStatus, backup_window_seconds: u64) -> Option<HolderKind> {
     if status.unfinished_recovery().is_some() {
-        return Ok(Some(HolderKind::Recovery));
+        Some(HolderKind::Recovery)
+    } else if backup_window_seconds > 0 {
+        Some(HolderKind::BackupWindow)
+    } else {
+        None
     }
-    let has_window = BackupRow::of(rows, BackupTarget::External)?.destination.is_some_and(|it| it.window_seconds > 0);
-    Ok(has_window.then_some(HolderKind::BackupWindow))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Drives that are full, nearly full or filling up. They usually fill together, so there is one problem for all of them.
 
 use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity, Subject};
+use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness, HolderKind, SpaceHolder};
 use cairn_admin_api::format::advice::ADD_DRIVE;
 use cairn_admin_api::format::{bytes, counted, duration};
@@ -95,9 +96,15 @@ fn step(status: &ClusterStatus) -> String {
     let mut steps = Vec::new();
     if capacity.freeing_bytes > 0 {
         let size = bytes(capacity.freeing_bytes);
-        steps.push(format!(
-            "About {size} of deleted data has not been freed yet, so first wait a minute, and check the status again."
-        ));
+        // Garbage collection is hastened only when the drives are about to refuse writes.
+        steps.push(if capacity.state == Fullness::Full {
+            format!("About {size} of deleted data has not been freed yet, so first wait a minute, and check the status again.")
+        } else {
+            format!(
+                "About {size} of deleted data has not been freed yet. That happens by itself, and at the latest when writes need the \
+                 space, so check the status again later, before you delete more."
+            )
+        });
     }
     let stripe_width = status.standard.parse::<Geometry>().map_or(usize::MAX, Geometry::positions);
     if capacity.drives.len() > stripe_width && capacity.drives.iter().any(|drive| drive.state == Fullness::Normal) {
@@ -105,7 +112,10 @@ fn step(status: &ClusterStatus) -> String {
     }
     steps.push(format!("To make room without losing anything, {}", other_ways()));
     match &capacity.largest {
-        Some(holder) => steps.push(release(holder)),
+        Some(holder) => {
+            steps.push(release(holder));
+            steps.extend(delays(holder, status));
+        }
         None if capacity.freeing_bytes == 0 && status.stored.versions > 0 => {
             steps.push("You can also delete objects.".to_owned())
         }
@@ -117,9 +127,28 @@ fn step(status: &ClusterStatus) -> String {
 /// The status cannot tell how much of a history is shared, so every step that discards one says this.
 const SHARED_DATA_STAYS: &str = "Data that a copy or a fork still uses is not freed, so if you have copied or moved these objects, you may gain nothing.";
 
+/// Names what keeps a bucket's data on the drives after it has been released.
+fn delays(holder: &SpaceHolder, status: &ClusterStatus) -> Vec<String> {
+    let mut delays = Vec::new();
+    if holder.bucket.is_empty() {
+        return delays;
+    }
+    if holder.backup_window_seconds > 0 {
+        delays.push(format!(
+            "The external backup keeps deleted data on the drives for {}, so the space may not return sooner.",
+            duration::exact(holder.backup_window_seconds)
+        ));
+    }
+    if status.standby.as_ref().is_some_and(|pair| pair.role == StandbyRole::Primary) {
+        delays
+            .push("Deleted data is also kept until the standby has caught up; see `cairn standby status`.".to_owned());
+    }
+    delays
+}
+
 /// Says what holds the space, how to release it, and what is lost by that.
-fn release(SpaceHolder { kind, bucket, bytes: size, guaranteed_seconds }: &SpaceHolder) -> String {
-    let size = bytes(*size);
+fn release(holder: &SpaceHolder) -> String {
+    let (SpaceHolder { kind, bucket, bucket_id, .. }, size) = (holder, bytes(holder.bytes));
     match kind {
         HolderKind::Objects => {
             format!(
@@ -142,11 +171,18 @@ fn release(SpaceHolder { kind, bucket, bytes: size, guaranteed_seconds }: &Space
             "Unfinished uploads to bucket {bucket} hold {size}. List them with `aws s3api list-multipart-uploads --bucket {bucket}`, and \
              end those that will not be completed with `aws s3api abort-multipart-upload`."
         ),
-        HolderKind::GuaranteedHistory => format!(
-            "The history of bucket {bucket} holds {size}, and deleting objects only adds to it. Run `cairn bucket history {bucket} \
-             --guaranteed 0s`. That discards the history at once, possibly ALL of it, and it cannot be read or restored afterwards. \
-             {SHARED_DATA_STAYS} When there is space again, protect new history with `cairn bucket history {bucket} --guaranteed {}`.",
-            duration::exact(*guaranteed_seconds)
+        HolderKind::History if holder.window_seconds == 0 => format!(
+            "The history of bucket {bucket} holds {size}, and is being released, because its window is 0. When `cairn du {bucket}` shows \
+             no more history, protect the bucket again by setting its --window and --guaranteed with `cairn bucket history`."
+        ),
+        // A lower guarantee alone releases history only while space is short. A window of zero has the same effect in every state.
+        HolderKind::GuaranteedHistory | HolderKind::History => format!(
+            "The history of bucket {bucket} holds {size}, and deleting objects only adds to it. To discard ALL of it, run `cairn bucket \
+             history {bucket} --window 0s --guaranteed 0s`. It cannot be read or restored afterwards, and the bucket keeps no new \
+             history. {SHARED_DATA_STAYS} When `cairn du {bucket}` shows no more history, protect the bucket again with `cairn bucket \
+             history {bucket} --window {} --guaranteed {}`.",
+            duration::exact(holder.window_seconds),
+            duration::exact(holder.guaranteed_seconds)
         ),
         HolderKind::Snapshots => format!(
             "The snapshots and the history of bucket {bucket} hold {size}. A snapshot keeps the objects of its time that have since been \
@@ -155,21 +191,27 @@ fn release(SpaceHolder { kind, bucket, bytes: size, guaranteed_seconds }: &Space
              that another snapshot or the guaranteed history also keeps, and lowering the guarantee frees nothing that a snapshot keeps. \
              {SHARED_DATA_STAYS}"
         ),
-        HolderKind::History => format!(
-            "The history of bucket {bucket} holds {size}, and is discarded when writes need the space. To discard all of it now, run \
-             `cairn bucket history {bucket} --window 0s`. {SHARED_DATA_STAYS}"
-        ),
         HolderKind::DeletedBucket => format!(
-            "The deleted bucket {bucket} holds {size}. Run `cairn bucket purge-history {bucket} --deleted`, after which neither it nor \
+            "The deleted bucket {bucket} holds {size}. Run `cairn bucket purge-history {bucket} --deleted --id {bucket_id}`, after which neither it nor \
              its snapshots can be brought back. {SHARED_DATA_STAYS}"
         ),
         HolderKind::PairedHistory => format!(
-            "Bucket {bucket} keeps {size} of deleted and overwritten data for the pairing with another site. If `cairn standby status` \
-             shows no delay, shorten that time, for example with `cairn standby set --keep 1d`."
+            "Bucket {bucket} keeps {size} of deleted and overwritten data for the pairing with another site. At a primary, it \
+             is released when the standby has caught up. At a standby, or a former one, shorten the time for which it is kept, for example \
+             with `cairn standby set --keep 1d`. Older deletions, also those of an intruder, can then no longer be undone.{}",
+            match holder.window_seconds {
+                0 => String::new(),
+                window => format!(
+                    " That frees nothing that the bucket's own window of {} also keeps, which can be shortened only at the primary, for \
+                     both sites.",
+                    duration::exact(window)
+                ),
+            }
         ),
         HolderKind::BackupWindow => format!(
             "{size} of deleted data is kept so that the external backup can be restored to earlier times. If it stays, enable the \
-             backup again with a shorter --window (see `cairn backup enable --help`). Older times can then no longer be restored."
+             backup again with a shorter --window (see `cairn backup enable --help`). Older times can then no longer be restored. The \
+             space returns some minutes after the window has passed."
         ),
         HolderKind::Recovery => format!(
             "{size} of deleted data is kept until the recovery is finished. Follow the advice of `cairn recover status`."
