@@ -15,6 +15,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from statistics import median
 
@@ -150,12 +151,16 @@ def latency():
     node = cairn()
     bench = lambda line: node.json(f"bench {line} --keep --quiet")
     load = lambda line: running(PROGRAM, "bench", *line.split(), "--keep", "--endpoint", node.url, env=node.env)
-    small = "mixed --mix 4/0/1/0 --size 4KiB --concurrency 64 --objects 256 --duration 5s"
-    rate = round(bench(small)["operations_per_second"] / 3)
+    mixed = "mixed --mix 4/0/1/0 --size 4KiB --concurrency 64 --objects 256 --duration 5s"
+    rate = round(bench(mixed)["operations_per_second"] / 3)
     bench("put --size 16MiB --objects 64")
+    # Each has a generator of its own. With shared workers, a GET's latency would include the wait for a worker that a slow PUT holds.
+    small = [f"get --objects 256 --rate {rate * 4 // 5}", f"put --rate {rate // 5}"]
 
     def measure(name):
-        found = bench(f"{small} --rate {rate}")["by_operation"]
+        with ThreadPoolExecutor(len(small)) as pool:
+            results = pool.map(lambda line: bench(f"{line} --size 4KiB --concurrency 64 --duration 5s"), small)
+            found = {kind: it for result in results for kind, it in result["by_operation"].items()}
         print(f"{name:10}", *(f"{kind} p50 {it['p50_ms']:5.1f} p99 {it['p99_ms']:6.1f} p99.9 {it['p999_ms']:6.1f};" for kind, it in found.items()))
 
     print(f"{rate} requests a second; times in ms")

@@ -356,7 +356,7 @@ enum Command {
     /// Benchmark any S3 server
     ///
     /// Uses a temporary bucket and deletes it afterwards. If new buckets have history, the data stays until it expires, or until
-    /// `cairn bucket purge-history BUCKET --deleted`. Object data is incompressible, and unsigned by default.
+    /// `cairn bucket purge-history BUCKET --deleted`. Object data is incompressible.
     ///
     /// Exit code: 0 on success, 1 if an operation or the cleanup failed.
     #[command(

@@ -131,9 +131,9 @@ struct ClientArgs {
     /// Skip certificate verification, which allows man-in-the-middle attacks
     #[arg(long, conflicts_with = "ca")]
     insecure: bool,
-    /// Sign payloads with SHA-256, as most clients do over plain HTTP. The server must then hash them
-    #[arg(long)]
-    sign_body: bool,
+    /// Whether to sign payloads with SHA-256, which the server must then compute [default: only without TLS, as most clients do]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    sign_body: Option<bool>,
     /// Timeout for each operation
     #[arg(long, default_value = "30s", value_name = "TIME", value_parser = parse_duration)]
     timeout: Duration,

@@ -97,6 +97,10 @@ impl S3Client {
         Self { http, endpoint: endpoint.clone(), host, signer: CachedSigner::new(key, region), clock }
     }
 
+    pub fn uses_tls(&self) -> bool {
+        self.endpoint.scheme() == "https"
+    }
+
     /// Sends a request. A status other than 2xx is an error.
     pub async fn send(&mut self, request: S3Request<'_>) -> Result<Response<Incoming>, Failure> {
         const VALUE: &str = "hashes and dates are valid header values";

@@ -105,7 +105,8 @@ pub struct Plan {
     pub part_size: Option<u64>,
     pub mix: Option<Mix>,
     pub verify: bool,
-    pub sign_body: bool,
+    /// `None` signs the bodies only without TLS, as the common clients do.
+    pub sign_body: Option<bool>,
     pub bucket: Option<String>,
     pub keep: bool,
     pub timeout: Duration,
@@ -227,7 +228,7 @@ pub(crate) mod tests {
             part_size: None,
             mix: None,
             verify: false,
-            sign_body: false,
+            sign_body: None,
             bucket: None,
             keep: false,
             timeout: Duration::from_secs(30),

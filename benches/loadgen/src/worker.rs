@@ -274,7 +274,8 @@ impl Worker {
     /// Uploads `length` bytes and returns the ETag.
     async fn put(&mut self, path: &str, query: &str, object: u64, length: u64) -> Result<Option<String>, Failure> {
         let payload = &self.shared.payload;
-        let signed = self.shared.plan.sign_body.then(|| payload.sha256(object, length));
+        let signs_body = self.shared.plan.sign_body.unwrap_or(!self.client.uses_tls());
+        let signed = signs_body.then(|| payload.sha256(object, length));
         let body = payload.body(object, length);
         let sha256 = signed.as_deref().unwrap_or(UNSIGNED);
         let response = self.client.send(S3Request { body, sha256, ..S3Request::new(Method::PUT, path, query) }).await?;
