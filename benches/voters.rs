@@ -77,6 +77,7 @@ async fn form(dir: &Path) -> (Vec<Voter>, Vec<Client>) {
             address: SocketAddr::from(([127, 0, 0, 1], 0)),
             services: Services::default().with(ServiceId::RAFT, calls.clone()),
             memory_bytes: ListenerOptions::MEMORY_BYTES,
+            links: Default::default(),
         };
         let listener = Listener::start(options, &TcpNetwork, SystemEntropy::shared()).await.expect("it listens");
         pools.push(Pool::new(NodeId(number), key.clone(), TcpNetwork::shared(), SystemEntropy::shared()));

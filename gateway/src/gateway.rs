@@ -85,6 +85,8 @@ pub struct GatewayConfig {
     /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses. The write budget
     /// is split between large bodies and all other bodies. No budget is below [`BUDGET_BYTES_MIN`].
     pub memory_bytes_max: u64,
+    /// Added to the budget for large bodies.
+    pub extra_upload_bytes: u64,
     /// A further limit on the budgets for parsing, for buffered responses, for tables and for the state of requests.
     pub document_bytes_max: u64,
     /// The size at which objects are split into extents, at most [`EXTENT_BYTES_MAX`].
@@ -140,6 +142,7 @@ impl Default for GatewayConfig {
             signature_v2: true,
             trusted_proxies: Vec::new(),
             memory_bytes_max: 256 * MIB,
+            extra_upload_bytes: 0,
             document_bytes_max: 256 * MIB,
             extent_bytes_max: EXTENT_BYTES_MAX,
             memory_timeout: Duration::from_secs(20),
@@ -207,8 +210,9 @@ impl<'a> Assembly<'a> {
     fn new(config: &'a GatewayConfig, deps: &'a GatewayDeps) -> Self {
         let (transfers, documents) = (config.memory_bytes_max, config.memory_bytes_max.min(config.document_bytes_max));
         let small = (transfers / 8).max(BUDGET_BYTES_MIN);
+        let large = transfers.saturating_sub(small) + config.extra_upload_bytes;
         let [request, tables, read, stream, write, parse, reply] =
-            [documents, documents, transfers, transfers.saturating_sub(small), small, documents, documents]
+            [documents, documents, transfers, large, small, documents, documents]
                 .map(|bytes| MemoryBudget::new(bytes, config.memory_timeout));
         let budgets = Arc::new(Budgets { request, tables, read, stream, write, parse, reply });
         Self { config, deps, hosts: config.hosts(), budgets }

@@ -52,8 +52,8 @@ pub struct MetadataConfig {
     pub timers: RaftTimers,
     pub request_timeout: Duration,
     pub blocking: BlockingMode,
-    /// Number of row reads of clients that may wait for a device at once. Each occupies a thread of tokio's blocking pool,
-    /// which has 512.
+    /// Number of row reads of clients that may wait for a device at once. Seven times as many may wait for their turn. Each
+    /// occupies a thread of tokio's blocking pool.
     pub client_device_reads_max: usize,
     /// The newest state machine version that this node supports. The cluster uses the minimum over all members, so
     /// lowering this holds back an upgrade or simulates an older release.

@@ -5,13 +5,23 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use cairn_core::lock::Mutex;
-use cairn_lsm::{ReadClass, ReadHooks, RunId};
+use cairn_core::waits::{self, Queue};
+use cairn_lsm::{ReadClass, RunId, RuntimeHooks};
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::task::block_in_place;
+use tokio::time::timeout;
 
 use crate::config::{BlockingMode, MetadataConfig};
+
+/// How many reads of clients may wait for each slot. A waiting read occupies a thread too.
+const WAITERS_PER_SLOT: usize = 7;
+
+/// How long a read of a client waits for a slot before its request gets `SlowDown`.
+const SLOT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Row reads that missed the caches and the page cache, since the start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,6 +35,7 @@ pub struct DeviceReadStats {
 pub struct DeviceReads {
     blocking: BlockingMode,
     client_slots: Semaphore,
+    client_waiters: Semaphore,
     started: AtomicU64,
     rejected: AtomicU64,
     /// The runs in which a read found no intact copy of a block.
@@ -37,6 +48,7 @@ impl DeviceReads {
         Self {
             blocking: config.blocking,
             client_slots: Semaphore::new(config.client_device_reads_max),
+            client_waiters: Semaphore::new(WAITERS_PER_SLOT * config.client_device_reads_max),
             started: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
             unreadable: Mutex::default(),
@@ -61,17 +73,39 @@ impl DeviceReads {
             self.unreadable_found.notified().await;
         }
     }
+
+    /// Blocks until a slot is free. Returns `None` if too many reads are waiting, or if the wait is too long.
+    fn wait_for_slot(&self, runtime: &Handle) -> Option<SemaphorePermit<'_>> {
+        let _waiter = self.client_waiters.try_acquire().ok()?;
+        let _wait = waits::begin(Queue::MetadataRead);
+        let slot = async { timeout(SLOT_TIMEOUT, self.client_slots.acquire()).await };
+        block_in_place(|| runtime.block_on(slot)).ok()?.ok()
+    }
 }
 
-impl ReadHooks for DeviceReads {
+impl RuntimeHooks for DeviceReads {
     fn wait_for_device(&self, class: ReadClass, read: &mut dyn FnMut()) {
-        let Ok(_slot) = (class == ReadClass::Client).then(|| self.client_slots.try_acquire()).transpose() else {
-            self.rejected.fetch_add(1, Ordering::Relaxed);
-            return;
-        };
+        let has_workers = |runtime: &Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+        let runtime = Handle::try_current().ok().filter(|it| self.may_use_threads() && has_workers(it));
+        let mut slot = None;
+        if class == ReadClass::Client {
+            slot = self.client_slots.try_acquire().ok().or_else(|| self.wait_for_slot(runtime.as_ref()?));
+            if slot.is_none() {
+                self.rejected.fetch_add(1, Ordering::Relaxed);
+                return;
+            }
+        }
         self.started.fetch_add(1, Ordering::Relaxed);
-        let has_workers = || Handle::try_current().is_ok_and(|on| on.runtime_flavor() == RuntimeFlavor::MultiThread);
-        if self.blocking == BlockingMode::Threads && has_workers() { tokio::task::block_in_place(read) } else { read() }
+        if runtime.is_some() {
+            block_in_place(read)
+        } else {
+            read()
+        }
+        drop(slot);
+    }
+
+    fn may_use_threads(&self) -> bool {
+        self.blocking == BlockingMode::Threads
     }
 
     fn found_unreadable(&self, run: RunId) {

@@ -513,7 +513,7 @@ async fn open_store(
     let (opened, for_config) = (checkpoint.clone(), config.clone());
     let rows = config.blocking.run(move || open_rows(rows, opened.as_ref(), &for_config)).await?;
     let device_reads = Arc::new(DeviceReads::new(config));
-    rows.set_read_hooks(device_reads.clone());
+    rows.set_hooks(device_reads.clone());
     if marker.exists() {
         // The previous process hit unreadable rows. Find the damage now, not while applying an entry.
         let all = rows.clone();

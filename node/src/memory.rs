@@ -15,6 +15,9 @@ pub const MEMORY_BYTES_MAX: u64 = 64 * TIB;
 /// The program itself, the buffer pool, and the small caches and queues of fixed size.
 const FIXED_BYTES: u64 = 96 * MIB;
 
+/// With this budget for uploads, one user can write twenty objects of 10 MiB at once at 8+4.
+const UPLOAD_BYTES_WANTED: u64 = 448 * MIB;
+
 /// Memory per byte of memtable size: two memtables (active and frozen), each up to three times its keys and values.
 const MEMTABLES: u64 = 6;
 
@@ -168,8 +171,18 @@ impl MemoryPlan {
 
     /// Whether the chunk indexes fit the budget. They may use the part of `index_cache` that the rows cannot fill.
     pub fn chunk_index_fits(&self, stored: &Stored) -> bool {
+        self.index_bytes_needed(stored) <= self.indexes
+    }
+
+    fn index_bytes_needed(&self, stored: &Stored) -> u64 {
         let cached = self.index_cache.min(stored.rows * INDEX_BYTES_PER_TWO_ROWS / 2);
-        stored.chunk_index_bytes() + stored.drives * self.head_cache + cached <= self.indexes
+        stored.chunk_index_bytes() + stored.drives * self.head_cache + cached
+    }
+
+    /// What large uploads may borrow from the indexes until the next start. The indexes keep half of their free space to grow into.
+    pub fn bytes_lent_to_uploads(&self, stored: &Stored) -> u64 {
+        let unused = self.indexes.saturating_sub(self.index_bytes_needed(stored));
+        UPLOAD_BYTES_WANTED.saturating_sub(self.transfers).min(unused / 2)
     }
 
     fn limit_warning(&self) -> Option<String> {
@@ -253,6 +266,14 @@ mod tests {
             assert!(plan.repair >= 160 * MIB, "{plan:?}");
         }
         assert_eq!(MemoryPlan::for_machine(256 * MIB).total, MEMORY_BYTES_MIN);
+    }
+
+    #[test]
+    fn uploads_borrow_only_what_the_indexes_do_not_need() {
+        let lent = |gib, chunks| {
+            MemoryPlan::new(gib * GIB).bytes_lent_to_uploads(&Stored { drives: 12, chunks, ..Stored::default() })
+        };
+        assert_eq!([lent(2, 0), lent(2, 30_000_000), lent(64, 0)], [192 * MIB, 0, 0]);
     }
 
     #[test]

@@ -24,6 +24,7 @@ mod register;
 mod status;
 pub mod storage_only;
 mod transfers;
+mod waits;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,24 +62,8 @@ impl Metrics {
             .map(|status| status.map_err(|error| error.to_string()))
             .unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_TIMEOUT.as_secs())))
     }
-}
 
-impl MetricsSource for Metrics {
-    async fn text(&self) -> String {
-        let mut registry = Registry::default();
-        process::register(&mut registry);
-        let cairn = registry.sub_registry_with_prefix("cairn");
-        self.gateway.metrics().register(cairn);
-        self.gateway.register_record_metrics(cairn);
-        let logins = self.gateway.sso_logins().into_iter().map(|(protocol, result, count)| {
-            (vec![("protocol", protocol.to_owned()), ("result", result.to_owned())], count)
-        });
-        register::counters(cairn, "sso_logins", "Single sign-on logins by protocol and result", logins);
-        if let Some(console) = &self.console {
-            console.register_metrics(cairn);
-        }
-        let ready = self.gateway.ready().await.is_ok();
-        register::gauge(cairn, "ready", "Whether this node is ready to serve requests", u64::from(ready));
+    async fn register_status(&self, cairn: &mut Registry, ready: bool) {
         let status = if ready { self.status().await } else { Err("the node is not ready".to_owned()) };
         // Without a status, omit the cluster-wide metrics: zeros would be mistaken for measurements.
         register::gauge(
@@ -101,6 +86,26 @@ impl MetricsSource for Metrics {
         if !ready && let Ok(Some(Ok(report))) = timeout(STATUS_TIMEOUT, quorum::report_if_lost(&self.source)).await {
             status::problems(cairn, report.problems);
         }
+    }
+}
+
+impl MetricsSource for Metrics {
+    async fn text(&self) -> String {
+        let mut registry = Registry::default();
+        process::register(&mut registry);
+        let cairn = registry.sub_registry_with_prefix("cairn");
+        self.gateway.metrics().register(cairn);
+        self.gateway.register_record_metrics(cairn);
+        let logins = self.gateway.sso_logins().into_iter().map(|(protocol, result, count)| {
+            (vec![("protocol", protocol.to_owned()), ("result", result.to_owned())], count)
+        });
+        register::counters(cairn, "sso_logins", "Single sign-on logins by protocol and result", logins);
+        if let Some(console) = &self.console {
+            console.register_metrics(cairn);
+        }
+        let ready = self.gateway.ready().await.is_ok();
+        register::gauge(cairn, "ready", "Whether this node is ready to serve requests", u64::from(ready));
+        self.register_status(cairn, ready).await;
         // The rows of a node that is not ready may be outdated.
         let traffic = &self.gateway.metrics().buckets;
         if ready && let Err(error) = buckets::register(cairn, &self.source.client.read_stale(), traffic) {
@@ -118,6 +123,7 @@ impl MetricsSource for Metrics {
         lsm::register(cairn, &metadata);
         lsm::register_location(cairn, &self.source.local_drives.metadata().location().unwrap_or_default());
         memory::register(cairn, &self.source.memory);
+        waits::register(cairn);
         let raft = raft::status(&self.source.node);
         members::register(cairn, &raft.members);
         clock::register(cairn, raft.clock);

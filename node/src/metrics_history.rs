@@ -6,6 +6,7 @@
 //!
 //! Nothing waits for the store thread without a timeout, so a slow or failed disk delays neither requests nor a shutdown.
 
+mod bottleneck;
 mod counters;
 mod database;
 mod sample;
@@ -19,11 +20,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cairn_admin_api::api::metrics::Bottleneck;
+use cairn_core::lock::Mutex;
 use cairn_core::task::restarting_thread;
 use cairn_core::{ChunkStore as _, Clock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
+use self::bottleneck::Reading;
 use self::counters::Counters;
 pub use self::sample::Sample;
 use self::store::{Series, Store};
@@ -48,6 +52,8 @@ pub struct History {
     pub counters: Arc<Counters>,
     drives: Arc<LocalDrives>,
     clock: Arc<dyn Clock>,
+    /// Of the latest sample. It is not stored.
+    bottleneck: Mutex<Option<Bottleneck>>,
     /// Weak, so that the thread ends and unlocks the database when [`Self::record`] is dropped.
     store: OnceLock<mpsc::WeakSender<Command>>,
 }
@@ -60,11 +66,13 @@ pub struct NodeHistory {
     pub drives: u64,
     /// The free bytes of each filesystem. Nodes on one machine use the same key for it, so that it is not counted twice.
     pub filesystems: BTreeMap<String, u64>,
+    #[serde(default)]
+    pub bottleneck: Option<Bottleneck>,
 }
 
 impl History {
     pub fn new(drives: Arc<LocalDrives>, clock: Arc<dyn Clock>) -> Self {
-        Self { counters: Arc::default(), drives, clock, store: OnceLock::new() }
+        Self { counters: Arc::default(), drives, clock, bottleneck: Mutex::default(), store: OnceLock::new() }
     }
 
     /// Records samples until dropped, in `directory` or else in memory. It uses a thread and real files, so only the main loop of a
@@ -79,12 +87,16 @@ impl History {
             tracing::warn!(%error, "cannot start the metrics history");
         }
         let (interval_ms, mut previous) = (Tier::Raw.step() * 1000, self.clock.elapsed());
+        let mut reading = Reading::take();
         loop {
             let delay_ms = interval_ms - self.clock.wall().as_millis() % interval_ms + TIMER_MARGIN_MS;
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;
             // Measure the interval with the monotonic clock, so that a jump of the wall clock does not distort rates.
             let now = self.clock.elapsed();
-            let seconds = now.since(std::mem::replace(&mut previous, now)).as_secs_f64().round().max(1.0) as u64;
+            let interval = now.since(std::mem::replace(&mut previous, now));
+            let earlier = std::mem::replace(&mut reading, Reading::take());
+            *self.bottleneck.lock() = reading.bottleneck_since(&earlier, interval);
+            let seconds = interval.as_secs_f64().round().max(1.0) as u64;
             let sample = Sample { seconds, used_bytes: self.used_bytes(), ..self.counters.take() };
             let time = self.now().saturating_sub(1);
             // Do not wake idle disks for an empty sample: the state directory may be on a data disk.
@@ -117,7 +129,8 @@ impl History {
             drop(reply);
         }
         let series = series.await.unwrap_or_default();
-        let mut history = NodeHistory { series, used_bytes: self.used_bytes(), ..NodeHistory::default() };
+        let bottleneck = *self.bottleneck.lock();
+        let mut history = NodeHistory { series, used_bytes: self.used_bytes(), bottleneck, ..NodeHistory::default() };
         // Device numbers are unique only within one running kernel, so qualify them with the kernel's id.
         let kernel = cairn_platform::device::kernel_id();
         for drive in self.drives.opened() {

@@ -202,7 +202,7 @@ impl PeerNetwork {
             .with(ServiceId::RAFT, raft_server.clone())
             .with(ServiceId::CONTROL, control.clone());
         let (node, address, memory_bytes) = (options.node, options.listen, options.memory_bytes);
-        let listener = ListenerOptions { node, keys, address, services, memory_bytes };
+        let listener = ListenerOptions { node, keys, address, services, memory_bytes, links: pool.links() };
         let (listener, running) = RunningProtocol::start(&options, listener, &pool, &*network, clock, entropy).await?;
         let (sender, members) = watch::channel(running.membership().members());
         node_info.serve(node, options.info.address, members.clone());

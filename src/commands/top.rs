@@ -143,7 +143,8 @@ fn render(Snapshot { safety, problems, jobs, history, .. }: &Snapshot<'_>) -> St
 }
 
 fn node_table(history: &MetricsHistory) -> String {
-    let mut table = Table::new(&["NODE", "REQUESTS", "RECEIVED", "SENT", "P99", "5XX", "USED"]).align_right(1..=6);
+    let mut table =
+        Table::new(&["NODE", "REQUESTS", "RECEIVED", "SENT", "P99", "5XX", "USED", "BOTTLENECK"]).align_right(1..=6);
     for node in &history.nodes {
         let now = &node.latest;
         table.row(&[
@@ -154,6 +155,7 @@ fn node_table(history: &MetricsHistory) -> String {
             &latency(now.p99_micros),
             &rate(now.rate(now.server_errors)),
             &output::or_dash(node.error.is_none().then(|| bytes(node.used_bytes))),
+            &output::or_dash(node.bottleneck),
         ]);
     }
     table.render()

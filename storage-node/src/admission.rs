@@ -31,27 +31,24 @@ impl AdmissionQueue {
         Self { permits: Arc::new(Semaphore::new(permits)), waiting: AtomicUsize::new(0), waiting_max }
     }
 
-    pub(crate) fn try_acquire(&self, permits: u32) -> Option<OwnedSemaphorePermit> {
-        match self.permits.clone().try_acquire_many_owned(permits) {
+    pub(crate) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
+        match self.permits.clone().try_acquire_owned() {
             Ok(permit) => Some(permit),
             Err(TryAcquireError::NoPermits) => None,
             Err(TryAcquireError::Closed) => unreachable!("the semaphore is never closed"),
         }
     }
 
-    /// Waits for `permits` permits, and takes them in one step, so that no caller holds some while it waits for more.
-    ///
-    /// Permits are granted in FIFO order, so a waiter that is not polled blocks those after it. Reads therefore wait in
-    /// their own task, and writers poll all their writes until they complete.
-    pub(crate) async fn acquire(&self, permits: u32) -> Result<OwnedSemaphorePermit, QueueFull> {
-        if let Some(permit) = self.try_acquire(permits) {
+    /// Permits are granted in FIFO order, also to a waiter that is not polled. Reads therefore wait in their own task.
+    pub(crate) async fn acquire(&self) -> Result<OwnedSemaphorePermit, QueueFull> {
+        if let Some(permit) = self.try_acquire() {
             return Ok(permit);
         }
         let waiting = WaiterGuard(&self.waiting);
         if self.waiting.fetch_add(1, Ordering::SeqCst) >= self.waiting_max {
             return Err(QueueFull);
         }
-        let permit = self.permits.clone().acquire_many_owned(permits).await.expect("the semaphore is never closed");
+        let permit = self.permits.clone().acquire_owned().await.expect("the semaphore is never closed");
         drop(waiting);
         Ok(permit)
     }
@@ -73,24 +70,24 @@ mod tests {
 
     #[test]
     fn waiters_are_bounded_and_cancellation_frees_a_slot() {
-        let queue = AdmissionQueue::new(2, 2);
-        let held = queue.acquire(2).now_or_never().unwrap().unwrap();
-        let mut first = Box::pin(queue.acquire(1));
-        let mut second = Box::pin(queue.acquire(2));
+        let queue = AdmissionQueue::new(1, 2);
+        let held = queue.acquire().now_or_never().unwrap().unwrap();
+        let mut first = Box::pin(queue.acquire());
+        let mut second = Box::pin(queue.acquire());
         assert!((&mut first).now_or_never().is_none());
         assert!((&mut second).now_or_never().is_none());
         assert_eq!((queue.waiting(), queue.available()), (2, 0));
-        assert_eq!(queue.acquire(1).now_or_never().unwrap().unwrap_err(), QueueFull);
+        assert_eq!(queue.acquire().now_or_never().unwrap().unwrap_err(), QueueFull);
         assert_eq!(queue.waiting(), 2, "a rejected caller is not counted");
         drop(first);
         assert_eq!(queue.waiting(), 1);
-        let mut third = Box::pin(queue.acquire(1));
+        let mut third = Box::pin(queue.acquire());
         assert!((&mut third).now_or_never().is_none());
         drop(held);
         let second = second.now_or_never().expect("first come, first served").unwrap();
         assert!((&mut third).now_or_never().is_none());
         drop(second);
         drop(third.now_or_never().unwrap().unwrap());
-        assert_eq!((queue.waiting(), queue.available()), (0, 2));
+        assert_eq!((queue.waiting(), queue.available()), (0, 1));
     }
 }

@@ -20,6 +20,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use cairn_core::bulk::BulkQueue;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::fault::Fault;
 use cairn_core::latency::{Histogram, Latencies};
@@ -82,8 +83,7 @@ struct DriveInner {
     reads: AdmissionQueue,
     reads_max: usize,
     /// Limits the journal blocks that are queued or being written.
-    write_queue: AdmissionQueue,
-    write_queue_blocks: u32,
+    write_queue: BulkQueue,
     clock: Arc<dyn Clock>,
     histograms: LatencyHistograms,
     scrub: Arc<Mutex<ScrubProgress>>,
@@ -142,7 +142,6 @@ impl Drive {
             reconcile::open(&dir, index, &journal_options, progress)?;
         let journal = JournalHandle::start(journal, options.writer_mode, &format!("drive-{id}"), options.queue_bytes)
             .map_err(failed)?;
-        let write_queue_blocks = blocks(options.queue_bytes).max(1);
         let inner = DriveInner {
             id,
             dir,
@@ -162,8 +161,7 @@ impl Drive {
             writer_mode: options.writer_mode,
             reads: AdmissionQueue::new(options.reads_max.max(1), options.waiting_max),
             reads_max: options.reads_max.max(1),
-            write_queue: AdmissionQueue::new(write_queue_blocks as usize, options.waiting_max),
-            write_queue_blocks,
+            write_queue: write::new_queue(options),
             clock: timer,
             histograms: LatencyHistograms::default(),
             scrub: Arc::default(),
@@ -204,14 +202,14 @@ impl Drive {
     pub fn stats(&self) -> DriveStats {
         let inner = &*self.inner;
         let scrub = *inner.scrub.lock();
-        let queued_blocks = (inner.write_queue_blocks as usize).saturating_sub(inner.write_queue.available());
+        let writes = inner.write_queue.load();
         DriveStats {
             chunks: inner.totals.lock().chunks,
             space: inner.journal.usage().into(),
             errors: inner.faults.errors(),
             load: Load {
-                queued_bytes: queued_blocks as u64 * cairn_journal::BLOCK_BYTES,
-                puts_waiting: inner.write_queue.waiting(),
+                queued_bytes: writes.admitted_bytes,
+                puts_waiting: writes.waiting,
                 reads_in_flight: inner.reads_max.saturating_sub(inner.reads.available()),
                 reads_waiting: inner.reads.waiting(),
             },
@@ -360,11 +358,6 @@ impl DriveInner {
         }
         result
     }
-}
-
-/// Converts bytes to journal blocks, at least one.
-fn blocks(bytes: u64) -> u32 {
-    (bytes / cairn_journal::BLOCK_BYTES).clamp(1, u64::from(u32::MAX >> 4)) as u32
 }
 
 impl ChunkStore for Drive {

@@ -39,7 +39,7 @@ pub struct DriveOptions {
     pub open_segments_max: usize,
     /// The most concurrent device reads. Each occupies a thread.
     pub reads_max: usize,
-    /// The most puts, and separately the most reads, that may wait for admission. Further calls fail with `Busy`. This
+    /// The most puts of each size class, and separately the most reads, that may wait for admission. Further calls fail with `Busy`. This
     /// bounds the memory held by callers of a hung drive.
     pub waiting_max: usize,
     /// The drive becomes read-only after this many chunks fail to be read or deleted. Bad blocks do not count, and one failed

@@ -35,7 +35,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cairn-platform", &[]),
     ("cairn-filesystem", &["cairn-core", "cairn-platform"]),
     ("cairn-journal", &["cairn-core", "cairn-filesystem", "cairn-platform"]),
-    ("cairn-cluster", &["cairn-core"]),
+    ("cairn-cluster", &["cairn-core", "cairn-platform"]),
     ("cairn-erasure", &["cairn-core"]),
     ("cairn-storage-node", &["cairn-core", "cairn-journal", "cairn-jobs", "cairn-platform"]),
     ("cairn-state-machine", &["cairn-core"]),

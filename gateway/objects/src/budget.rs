@@ -21,6 +21,7 @@ use std::time::Duration;
 use cairn_core::lock::Mutex;
 use cairn_core::share::{Share, ShareAccount};
 use cairn_core::units::MIB;
+use cairn_core::waits::{self, Queue};
 use tokio::sync::oneshot;
 
 pub use self::state::Contention;
@@ -103,6 +104,7 @@ impl MemoryBudget {
             let (grant, granted) = oneshot::channel();
             (self.reservation(state.enqueue(claim, grant)), granted)
         };
+        let _wait = waits::begin(Queue::Memory);
         match tokio::time::timeout(timeout, granted).await {
             Ok(Ok(())) => Ok(reservation),
             Ok(Err(_)) | Err(_) => Err(OutOfMemory),

@@ -76,6 +76,7 @@ impl Fixture {
                 address: SocketAddr::new(machine(number), 7000),
                 services: Services::default().with(ServiceId::CHUNKS, service),
                 memory_bytes: ListenerOptions::MEMORY_BYTES,
+                links: Default::default(),
             };
             let listener =
                 Listener::start(options, &*network.endpoint(machine(number)), entropy.clone()).await.unwrap();

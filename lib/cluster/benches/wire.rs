@@ -107,6 +107,7 @@ async fn remote(store: Arc<dyn ChunkStore>) -> (Listener, Arc<RemoteDrive>) {
         address,
         services,
         memory_bytes: ListenerOptions::MEMORY_BYTES,
+        links: Default::default(),
     };
     let listener = Listener::start(options, &TcpNetwork, SystemEntropy::shared()).await.expect("loopback");
     let pool = Pool::new(NodeId(1), key, TcpNetwork::shared(), SystemEntropy::shared());

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::NodeId;
+use cairn_core::bulk::SizeClass;
 
 use crate::handshake::{HandshakeError, HandshakeRejection};
 use crate::message::Payload;
@@ -49,11 +50,13 @@ pub struct Call {
     /// The encoded arguments.
     pub head: Bytes,
     pub body: Payload,
+    /// How much data a bulk call moves, in either direction. The default suits a call that may take long.
+    pub size: SizeClass,
 }
 
 impl Call {
     pub fn new(service: ServiceId, method: Method, head: impl Into<Bytes>) -> Self {
-        Self { service, method, head: head.into(), body: Payload::empty() }
+        Self { service, method, head: head.into(), body: Payload::empty(), size: SizeClass::Large }
     }
 
     #[must_use]

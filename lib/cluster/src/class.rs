@@ -2,6 +2,14 @@
 
 use std::fmt;
 
+use cairn_core::bulk::SizeClass;
+
+/// The most concurrent calls to one remote drive in each [`Channel`]: as many as the drive serves at once.
+pub(crate) const CALLS_PER_DRIVE: usize = 16;
+
+/// The most concurrent bulk calls to one peer in each size class, however many drives it has.
+pub(crate) const BULK_CALLS_MAX: usize = 128;
+
 /// A traffic class, with its own connections and connection limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
@@ -30,20 +38,58 @@ impl Class {
         self as usize - 1
     }
 
-    /// The most connections of this class that a process opens to one peer. Each carries one call at a time. Raft needs one for
-    /// replication and a few for other calls. 32 concurrent chunks saturate the link between two machines.
+    /// The most concurrent calls of this class to one peer, in each size class if it has those. A connection carries one call at a time.
+    ///
+    /// Raft needs one for replication and a few for other calls. The three limits for bulk calls fit in the 64 connections that
+    /// release 0.3.0 accepts; [`Pool::set_drive_count`](crate::Pool::set_drive_count) raises them.
     pub const fn calls_max(self) -> usize {
         match self {
             Self::Raft => 8,
             Self::Control => 16,
-            Self::Bulk => 32,
+            Self::Bulk => 21,
         }
     }
 
-    /// The most connections that a process accepts from one peer. This is twice [`Self::calls_max`], because after a
+    /// The most connections that a process accepts from one peer. This is twice what the peer uses, because after a
     /// network failure the dead connections are still counted when their replacements arrive.
     pub const fn accepted_max(self) -> usize {
-        2 * self.calls_max()
+        match self {
+            Self::Raft | Self::Control => 2 * self.calls_max(),
+            Self::Bulk => 2 * SizeClass::ALL.len() * BULK_CALLS_MAX,
+        }
+    }
+}
+
+/// A traffic class, and for bulk traffic also a size class. Each channel has its own limit on calls at the sender, and its own memory at
+/// the receiver, so no call waits for a call of another channel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Channel {
+    Raft,
+    Control,
+    SmallBulk,
+    MediumBulk,
+    LargeBulk,
+}
+
+impl Channel {
+    pub(crate) const ALL: [Self; 5] = [Self::Raft, Self::Control, Self::SmallBulk, Self::MediumBulk, Self::LargeBulk];
+
+    pub(crate) const fn of(class: Class, size: SizeClass) -> Self {
+        match (class, size) {
+            (Class::Raft, _) => Self::Raft,
+            (Class::Control, _) => Self::Control,
+            (Class::Bulk, SizeClass::Small) => Self::SmallBulk,
+            (Class::Bulk, SizeClass::Medium) => Self::MediumBulk,
+            (Class::Bulk, SizeClass::Large) => Self::LargeBulk,
+        }
+    }
+
+    pub(crate) const fn class(self) -> Class {
+        match self {
+            Self::Raft => Class::Raft,
+            Self::Control => Class::Control,
+            Self::SmallBulk | Self::MediumBulk | Self::LargeBulk => Class::Bulk,
+        }
     }
 }
 

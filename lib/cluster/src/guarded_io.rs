@@ -1,5 +1,5 @@
-//! A stream wrapper between hyper and the network that blocks responses to unauthenticated requests and times out
-//! stalled writes.
+//! A stream wrapper between hyper and the network that blocks responses to unauthenticated requests, makes bulk messages
+//! take turns, and times out stalled writes.
 //!
 //! hyper replies to invalid HTTP with its own error page. On these connections, invalid HTTP means that an attacker is
 //! injecting bytes, and the attacker must see nothing but a closed connection.
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::link::Pacer;
 use crate::network::BoxStream;
 
 /// How long a write may make no progress.
@@ -54,30 +55,34 @@ pub(crate) struct GuardedIo {
     stream: BoxStream,
     /// `None` on the client, which writes first.
     write_gate: Option<Arc<WriteGate>>,
+    pacer: Pacer,
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
 impl GuardedIo {
-    pub(crate) fn new(stream: BoxStream, write_gate: Option<Arc<WriteGate>>) -> Self {
-        Self { stream, write_gate, stalled: None }
+    pub(crate) fn new(stream: BoxStream, write_gate: Option<Arc<WriteGate>>, pacer: Pacer) -> Self {
+        Self { stream, write_gate, pacer, stalled: None }
     }
 
-    /// Performs a write, subject to the gate and the stall timeout.
-    fn guard<T>(
+    /// Performs a write, subject to the gate, the turns of the link and the stall timeout.
+    fn guard(
         &mut self,
         context: &mut Context<'_>,
-        write: impl FnOnce(Pin<&mut BoxStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
+        write: impl FnOnce(Pin<&mut BoxStream>, &mut Context<'_>) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
         if self.write_gate.as_ref().is_some_and(|write_gate| !write_gate.is_open()) {
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 "no authenticated request was received",
             )));
         }
-        if let Poll::Ready(done) = write(Pin::new(&mut self.stream), context) {
+        std::task::ready!(self.pacer.poll_turn(&self.stream, context))?;
+        if let Poll::Ready(written) = write(Pin::new(&mut self.stream), context)? {
             self.stalled = None;
-            return Poll::Ready(done);
+            self.pacer.record_write(written);
+            return Poll::Ready(Ok(written));
         }
+        self.pacer.record_blocked(context);
         let stall_timer =
             self.stalled.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + WRITE_STALL_TIMEOUT)));
         std::task::ready!(stall_timer.as_mut().poll(context));
@@ -120,7 +125,11 @@ impl AsyncWrite for GuardedIo {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        if flushed.is_pending() {
+            self.pacer.record_blocked(context);
+        }
+        flushed
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

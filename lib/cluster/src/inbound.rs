@@ -6,12 +6,15 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use cairn_core::bulk::SizeClass;
+use cairn_core::share::{FairPermit, FairSemaphore, Share};
+use cairn_core::waits::{self, Queue};
 use futures::StreamExt as _;
 use http_body::Body;
 use hyper::body::Incoming;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use crate::class::{Channel, Class};
 use crate::mac::{InvalidMac, MessageMac, TAG_BYTES};
 use crate::message::{
     FRAME_HEADER_BYTES, Frames, HEADER_BYTES, Malformed, PREAMBLE_BYTES, Payload, PayloadKind, Preamble, StreamError,
@@ -20,6 +23,10 @@ use crate::message::{
 
 /// The timeout for each frame of a stream. The peer produces frames from disk or memory.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A request of this size needs no reservation, so heartbeats, gossip and reads never wait for memory. Each connection has one request at
+/// a time, which bounds their total.
+const UNRESERVED_BYTES_MAX: usize = 8 * 1024;
 
 /// A body with more parts than this is concatenated, to bound the per-part overhead.
 const PARTS_MAX: usize = 256;
@@ -37,24 +44,53 @@ pub(crate) enum InboundError {
     Malformed(#[from] Malformed),
     #[error(transparent)]
     InvalidMac(#[from] InvalidMac),
-    #[error("this process is stopping")]
-    Stopping,
 }
 
-/// The memory budget for incoming messages, counted in KiB.
+/// The memory for incoming requests. A request keeps its part until it has been handled, which for a chunk includes the sync, so each
+/// [`Channel`] has its own budget.
 #[derive(Debug)]
-pub(crate) struct InboundBudget(std::sync::Arc<Semaphore>);
+pub(crate) struct InboundBudget([ChannelBudget; Channel::ALL.len()]);
+
+#[derive(Debug)]
+struct ChannelBudget {
+    total_bytes: usize,
+    free: FairSemaphore,
+}
 
 impl InboundBudget {
     pub(crate) fn new(bytes: usize) -> Self {
-        Self(std::sync::Arc::new(Semaphore::new(bytes / 1024)))
+        Self(Channel::ALL.map(|channel| {
+            let sixteenths = match channel {
+                Channel::Raft | Channel::SmallBulk => 1,
+                Channel::Control => 2,
+                Channel::MediumBulk => 3,
+                Channel::LargeBulk => 9,
+            };
+            let total_bytes = bytes / 16 * sixteenths;
+            let mut free = FairSemaphore::new(total_bytes);
+            if channel.class() == Class::Bulk {
+                free = free.with_account_limit(total_bytes as u64 / 2);
+            }
+            ChannelBudget { total_bytes, free }
+        }))
     }
 
     /// Reserves all the memory for a message in one step (invariant 14).
-    async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, InboundError> {
-        let kib = u32::try_from(bytes.div_ceil(1024)).expect("messages are bounded");
-        self.0.clone().acquire_many_owned(kib).await.map_err(|_| InboundError::Stopping)
+    async fn reserve(&self, class: Class, preamble: &Preamble, holder: Share) -> Option<FairPermit> {
+        let bytes = preamble.head_bytes as usize + preamble.body_bytes as usize;
+        if bytes <= UNRESERVED_BYTES_MAX {
+            return None;
+        }
+        let budget = &self.0[Channel::of(class, SizeClass::of(preamble.body_bytes.into())) as usize];
+        // The largest messages can exceed a small budget, and then take all of it.
+        let bytes = bytes.min(budget.total_bytes) as u64;
+        Some(waits::timed(Queue::PeerMemory, budget.free.acquire(holder, bytes)).await)
     }
+}
+
+/// Charges a chunk to its drive, whose id begins the header. A stalled drive thus leaves memory for the chunks of the others.
+fn drive_of_chunk(head: &Bytes) -> Share {
+    head.first_chunk().map_or(Share::SERVER, |drive| Share::of_account(u64::from_be_bytes(*drive)))
 }
 
 #[derive(Debug)]
@@ -63,7 +99,7 @@ pub(crate) struct Inbound {
     pub head: Bytes,
     pub payload: Payload,
     /// Held until the message has been handled.
-    pub memory: Option<OwnedSemaphorePermit>,
+    pub memory: Option<FairPermit>,
 }
 
 impl Inbound {
@@ -72,7 +108,7 @@ impl Inbound {
     pub(crate) async fn read(
         body: Incoming,
         mac: MessageMac,
-        memory: Option<&InboundBudget>,
+        budget: Option<(&InboundBudget, Class)>,
         accept: impl FnOnce(&Preamble) -> Result<(), Malformed>,
     ) -> Result<Self, InboundError> {
         let mut reader = BodyReader { body, buffered: Bytes::new() };
@@ -81,10 +117,14 @@ impl Inbound {
         let preamble = Preamble::decode(preamble_bytes.try_into().expect("the slice has the expected length"))?;
         accept(&preamble)?;
         let (head_bytes, body_bytes) = (preamble.head_bytes as usize, preamble.body_bytes as usize);
-        let memory = match memory {
-            Some(memory) => Some(memory.reserve(head_bytes + body_bytes).await?),
+        let reserve = async |holder| match budget {
+            Some((budget, class)) => budget.reserve(class, &preamble, holder).await,
             None => None,
         };
+        let mut memory = None;
+        if preamble.kind != PayloadKind::Unverified {
+            memory = reserve(Share::SERVER).await;
+        }
         let head = reader.read_exact(head_bytes).await?;
         let payload = match preamble.kind {
             PayloadKind::Authenticated => {
@@ -97,6 +137,7 @@ impl Inbound {
                 // The MAC covers only the preamble and the head. Verify it first, so that an unauthenticated sender cannot make
                 // this node buffer the body.
                 MessageMac::verify(mac.message(&[preamble_bytes, &head]), tag)?;
+                memory = reserve(drive_of_chunk(&head)).await;
                 let parts = reader.parts(body_bytes).await?;
                 reader.expect_end().await?;
                 Payload::Unverified(parts)

@@ -15,6 +15,7 @@
 //! - [`message`], `inbound`, `outbound`: the message format, and how messages are read and written
 //! - [`server`], [`service`], `guarded_io`: the RPC server
 //! - [`client`], [`call`]: the RPC client, [`client::pool::Pool`] and [`client::lane::Lane`]
+//! - `link`: the turns in which bulk messages use the link to a peer
 //! - [`chunks`]: access to the drives of other nodes
 //! - [`membership`]: which nodes are alive, suspect or dead
 //!
@@ -35,6 +36,7 @@ pub mod client;
 mod guarded_io;
 pub mod handshake;
 mod inbound;
+mod link;
 mod mac;
 pub mod membership;
 pub mod message;
@@ -49,6 +51,7 @@ pub use class::Class;
 pub use client::lane::Lane;
 pub use client::pool::Pool;
 pub use handshake::{ConnectionKey, HandshakeKey, Keyring};
+pub use link::Links;
 pub use membership::{DetectorConfig, Liveness, Member, Members, Membership, NodeInfo};
 pub use message::Payload;
 pub use network::{Network, TransportSecurity};

@@ -48,6 +48,15 @@ impl Payload {
     pub const fn empty() -> Self {
         Self::Authenticated(Bytes::new())
     }
+
+    /// Zero for a stream, whose length is not known.
+    pub(crate) fn known_bytes(&self) -> usize {
+        match self {
+            Self::Authenticated(bytes) => bytes.len(),
+            Self::Unverified(parts) => parts.iter().map(Bytes::len).sum(),
+            Self::Frames(_) => 0,
+        }
+    }
 }
 
 impl fmt::Debug for Payload {

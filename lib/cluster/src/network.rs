@@ -17,9 +17,10 @@ use minicbor::{Decode, Encode};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A reliable, ordered, bidirectional byte stream.
-pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
+    /// Limits how much can be written that the peer has not received yet. Returns false if this stream cannot work with such a limit.
+    fn limit_send_buffer(&self, bytes: usize) -> io::Result<bool>;
+}
 
 /// A stream of any network. The cost of a virtual call per read or write is negligible compared with the system call.
 pub type BoxStream = Box<dyn ByteStream>;

@@ -43,10 +43,7 @@ pub(crate) fn check_lengths(head: &Bytes, payload: &Payload) -> Result<(), TooLo
     within("header", head.len(), HEAD_BYTES_MAX)?;
     match payload {
         Payload::Authenticated(body) => within("body", body.len(), AUTHENTICATED_BYTES_MAX),
-        Payload::Unverified(parts) => {
-            let bytes = parts.iter().map(Bytes::len).sum();
-            within("chunk", bytes, cairn_core::chunk::CHUNK_BYTES_MAX as usize)
-        }
+        Payload::Unverified(_) => within("chunk", payload.known_bytes(), cairn_core::chunk::CHUNK_BYTES_MAX as usize),
         Payload::Frames(_) => Ok(()),
     }
 }

@@ -28,6 +28,7 @@ use crate::class::Class;
 use crate::guarded_io::{GuardedIo, WriteGate};
 use crate::handshake::{Authenticated, HandshakeError, Keyring, respond};
 use crate::inbound::{Inbound, InboundBudget, InboundError};
+use crate::link::{Links, NextMessage, Pacer};
 use crate::mac::MessageMac;
 use crate::message::{Malformed, Payload, PayloadKind};
 use crate::network::{Acceptor, BoxStream, Network};
@@ -70,10 +71,12 @@ pub struct ListenerOptions {
     pub services: Services,
     /// The memory budget for incoming messages.
     pub memory_bytes: usize,
+    /// The links of the node's [`Pool`](crate::Pool), which measures them. With the default, responses take no turns.
+    pub links: Links,
 }
 
 impl ListenerOptions {
-    /// The smallest allowed `memory_bytes`. It exceeds the largest message, which could otherwise never be received.
+    /// The smallest allowed `memory_bytes`. It exceeds the largest message.
     pub const MEMORY_BYTES_MIN: usize = 32 << 20;
 
     /// The usual `memory_bytes`: enough for ten of the largest messages, or hundreds of typical chunks.
@@ -130,6 +133,7 @@ struct Shared {
     slots: Slots,
     handshakes: admission::Slots<AbortHandle>,
     memory: InboundBudget,
+    links: Links,
     stopping: CancellationToken,
     closed: CancellationToken,
     metrics: ListenerMetrics,
@@ -167,6 +171,7 @@ impl Listener {
                 slots: Slots::default(),
                 handshakes: admission::Slots::new(HANDSHAKES_MAX),
                 memory: InboundBudget::new(options.memory_bytes),
+                links: options.links,
                 stopping: CancellationToken::new(),
                 closed: CancellationToken::new(),
                 metrics: ListenerMetrics::default(),
@@ -271,9 +276,12 @@ async fn connection(
     };
     let Some(_slot) = shared.slots.acquire(peer, class) else { return };
     let write_gate = Arc::new(WriteGate::default());
+    let next_message = NextMessage::default();
+    let pacer = Pacer::new(shared.links.clone(), peer, class, next_message.clone());
     let state = Arc::new(Connection {
         peer,
         class,
+        next_message,
         write_gate: write_gate.clone(),
         macs: cairn_core::lock::Mutex::new((MessageMac::first(keys.initiator), MessageMac::first(keys.responder))),
         shared: shared.clone(),
@@ -282,7 +290,7 @@ async fn connection(
     let mut http = http1::Builder::new();
     // hyper starts this timer at the end of the previous response, so it covers both idle time and slow headers.
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_headers(8).auto_date_header(false);
-    let serving = http.serve_connection(TokioIo::new(GuardedIo::new(stream, Some(write_gate))), handle);
+    let serving = http.serve_connection(TokioIo::new(GuardedIo::new(stream, Some(write_gate), pacer)), handle);
     tokio::pin!(serving);
     let shutdown = async {
         tokio::select! {
@@ -306,6 +314,7 @@ async fn connection(
 struct Connection {
     peer: NodeId,
     class: Class,
+    next_message: NextMessage,
     write_gate: Arc<WriteGate>,
     /// For requests and for responses.
     macs: cairn_core::lock::Mutex<(MessageMac, MessageMac)>,
@@ -355,7 +364,7 @@ impl Connection {
             PayloadKind::Unverified if class != Class::Bulk => Err(Malformed("chunk data outside the bulk class")),
             _ => Ok(()),
         };
-        let taken = Inbound::read(request.into_body(), request_mac, Some(&self.shared.memory), accept);
+        let taken = Inbound::read(request.into_body(), request_mac, Some((&self.shared.memory, class)), accept);
         let message = timeout(REQUEST_READ_TIMEOUT, taken).await.map_err(|_| RequestError::ReadTimeout)??;
         self.shared.metrics.0.requests.fetch_add(1, Ordering::Relaxed);
         let time_limit = Duration::from_millis(u64::from(message.preamble.timeout_ms)).min(HANDLER_TIMEOUT_MAX);
@@ -380,6 +389,7 @@ impl Connection {
             Err(ServiceError::Corrupt(reason)) => return Err(RequestError::Corrupt(reason)),
         };
         check_lengths(&reply.head, &reply.body)?;
+        self.next_message.announce(&reply.body);
         self.write_gate.begin_response();
         // Normally, input after the end of a response closes the write gate. The unread rest of a streamed request is such input,
         // so leave the gate open after one. Clients never reuse such a connection.

@@ -22,11 +22,13 @@
 //! - [`request`], [`spans`]: what a request carries through the layers; the timed steps of a traced request
 //! - `buffers`: a pool of large buffers
 //! - [`share`], [`admission`]: the key by which pools are divided between clients; bounded slots that are divided by it
+//! - [`bulk`], [`waits`]: how small work overtakes bulk work at a link or a drive; the time that work spends in queues
 //! - [`units`]: shared sizes and limits
 
 pub mod admission;
 pub mod backoff;
 mod buffers;
+pub mod bulk;
 pub mod capacity;
 pub mod checks;
 pub mod chunk;
@@ -50,6 +52,7 @@ pub mod spans;
 pub mod stripe;
 pub mod task;
 pub mod units;
+pub mod waits;
 pub mod watch;
 
 pub use buffers::{Buffer, Buffers};

@@ -13,6 +13,7 @@ use crate::chunk::ChunkName;
 use crate::ids::DriveId;
 use crate::lock::{Mutex, MutexGuard};
 use crate::request::RequestScope;
+use crate::waits::Queue;
 
 /// The most spans in one request's [`SpanLog`]. Further spans are only counted.
 pub const SPANS_MAX: usize = 512;
@@ -37,6 +38,7 @@ pub enum Step {
     Flush {
         objects: usize,
     },
+    Wait(Queue),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,7 +100,7 @@ impl SpanLog {
 
     /// Returns the index of the new span, if it fits.
     fn open(&self, step: Step) -> Option<usize> {
-        let is_per_chunk = matches!(step, Step::ChunkRead(_) | Step::ChunkWrite(_) | Step::HedgedRead);
+        let is_per_chunk = matches!(step, Step::ChunkRead(_) | Step::ChunkWrite(_) | Step::HedgedRead | Step::Wait(_));
         let mut spans = self.spans();
         let spans = spans.as_mut()?;
         if spans.recorded.len() >= if is_per_chunk { CHUNK_SPANS_MAX } else { SPANS_MAX } {
@@ -154,6 +156,10 @@ impl OpenSpan {
             self.close(&result.as_ref().map_or_else(|error| failed(error), |_| Ending::Succeeded));
         }
         result
+    }
+
+    pub(crate) fn succeed(&mut self) {
+        self.close(&Ending::Succeeded);
     }
 
     fn close(&mut self, ending: &Ending) {

@@ -8,6 +8,7 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use cairn_core::units::MIB;
+use cairn_core::waits::{self, Queue};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::task::AbortOnDropHandle;
@@ -81,8 +82,10 @@ impl CodingPool {
             // No slot is free, so wait for one in a separate task. A caller such as a hedged read may stop polling this future,
             // which would then be granted a slot and never use it.
             Err(_) => {
+                let wait = waits::begin(Queue::Coding);
                 let waiting = tokio::spawn(async move {
                     let slot = slots.acquire_owned().await.expect("the semaphore is never closed");
+                    drop(wait);
                     spawn_job(slot, work).await
                 });
                 AbortOnDropHandle::new(waiting).await.flatten()

@@ -26,6 +26,20 @@ pub fn limit_unsent_bytes(stream: &impl AsFd, bytes: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// Sets `SO_SNDBUF`, which bounds the bytes that are unsent or unacknowledged. The kernel no longer adjusts that buffer afterwards.
+///
+/// Returns false, and changes nothing, if the buffer would hold fewer than four segments, as on loopback. The receiver delays the
+/// acknowledgement of a single segment by 40 ms, so such a connection would nearly stop.
+pub fn limit_send_buffer(stream: &impl AsFd, bytes: usize) -> io::Result<bool> {
+    let socket = socket2::SockRef::from(stream);
+    if bytes < 4 * socket.tcp_mss()? as usize {
+        return Ok(false);
+    }
+    // Linux doubles the value, to allow for its bookkeeping.
+    socket.set_send_buffer_size(if cfg!(target_os = "linux") { bytes / 2 } else { bytes })?;
+    Ok(true)
+}
+
 /// The address of a Unix socket that has no file. The portable fallback fails with `Unsupported`.
 pub fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
@@ -33,4 +47,22 @@ pub fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
         return <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name);
     }
     Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn send_buffer_is_limited_only_if_it_holds_several_segments() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let socket = socket2::SockRef::from(&stream);
+        let segment = socket.tcp_mss().unwrap() as usize;
+        assert!(!limit_send_buffer(&stream, 2 * segment).unwrap());
+        assert!(limit_send_buffer(&stream, 4 * segment).unwrap());
+        assert_eq!(socket.send_buffer_size().unwrap(), 4 * segment);
+    }
 }

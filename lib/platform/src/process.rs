@@ -102,16 +102,18 @@ pub struct Usage {
 
 /// The resources that this process uses. The portable fallback returns `None`.
 pub fn usage() -> Option<Usage> {
-    if crate::is_portable() {
-        return None;
-    }
-    let stat = Stat::parse(&fs::read_to_string("/proc/self/stat").ok()?)?;
+    let stat = Stat::read()?;
     Some(Usage {
-        cpu_seconds: stat.cpu_ticks as f64 / rustix::param::clock_ticks_per_second() as f64,
+        cpu_seconds: stat.cpu_seconds(),
         resident_bytes: stat.resident_pages * rustix::param::page_size() as u64,
         threads: stat.threads,
         open_files: fs::read_dir("/proc/self/fd").ok().map(|open| open.count() as u64),
     })
+}
+
+/// Like [`Usage::cpu_seconds`], without the cost of counting the open files.
+pub fn cpu_seconds() -> Option<f64> {
+    Stat::read().map(|stat| stat.cpu_seconds())
 }
 
 /// Selected fields of `/proc/self/stat`.
@@ -123,6 +125,17 @@ struct Stat {
 }
 
 impl Stat {
+    fn read() -> Option<Self> {
+        if crate::is_portable() {
+            return None;
+        }
+        Self::parse(&fs::read_to_string("/proc/self/stat").ok()?)
+    }
+
+    fn cpu_seconds(&self) -> f64 {
+        self.cpu_ticks as f64 / rustix::param::clock_ticks_per_second() as f64
+    }
+
     /// The program name is in parentheses and may contain any character, so fields are counted from the last
     /// parenthesis.
     fn parse(line: &str) -> Option<Self> {

@@ -17,7 +17,7 @@
 //! - [`LsmStore`] (`store`): open, apply and view; `flush`, `compaction` and `run_files` add maintenance, `backlog` slows the
 //!   writer, and `transfer` sends runs between voters
 //! - [`View`], [`Cursor`] (`view`): lookups and scans; `merge_iterator` combines the sources
-//! - [`ReadHooks`], [`ReadClass`]: what a view does when a block is not in memory
+//! - [`RuntimeHooks`], [`ReadClass`]: what a view does when a block is not in memory
 //! - `tree`, `level`: which runs exist; [`run_set`] and `manifest` record that for a checkpoint
 //! - `merge`, `purge`: the two kinds of compaction step; `compaction_plan` chooses the levels to merge
 //! - `disposable`: an extra copy of each run on a fast device
@@ -73,7 +73,7 @@ pub use disposable::{CacheDirectories, CacheStatus};
 pub use error::{BadCopy, LsmError};
 pub use memtable::Row;
 pub use purge::{KeyRange, Purge};
-pub use run::blocking::{ReadClass, ReadHooks};
+pub use run::blocking::{ReadClass, RuntimeHooks};
 pub use run::copies::RunDamage;
 pub use run_files::{RemovedRuns, RepairedRun};
 pub use run_set::{Merge, RunId, RunRef, RunSet};

@@ -72,7 +72,9 @@ impl<'a> RunWriter<'a> {
             None => {
                 let pending = PendingRun::begin(self.shared);
                 let header = Header { id: pending.id, after: self.after, index: self.index };
-                let builder = RunBuilder::create(self.shared.context.files.clone(), self.directories, header)?;
+                let context = &self.shared.context;
+                let uses_threads = context.hooks.get().is_some_and(|hooks| hooks.may_use_threads());
+                let builder = RunBuilder::create(context.files.clone(), self.directories, header, uses_threads)?;
                 self.started.insert(Started { builder, first: Bytes::copy_from_slice(key), pending })
             }
         };
@@ -88,9 +90,7 @@ impl<'a> RunWriter<'a> {
     pub fn finish(&mut self) -> Result<Option<LevelRun>, LsmError> {
         let Some(Started { builder, first, pending }) = self.started.take() else { return Ok(None) };
         let last = Bytes::copy_from_slice(builder.last_key());
-        let mut read_back = builder.finish()?;
-        read_back.step(u64::MAX)?;
-        let (name, copies) = read_back.into_parts();
+        let (name, copies) = builder.finish()?;
         let is_pending = self.shared.pending_runs.lock().contains(&name.id);
         assert!(is_pending, "a new run is protected from removal until it is in use");
         let run = Run::verified(&self.shared.context, name, copies);

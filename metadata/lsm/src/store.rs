@@ -15,7 +15,7 @@ use crate::error::LsmError;
 use crate::manifest;
 use crate::memtable::Row;
 use crate::purge::Purges;
-use crate::run::blocking::ReadHooks;
+use crate::run::blocking::RuntimeHooks;
 use crate::run::context::RunContext;
 use crate::run::copies::RunDamage;
 use crate::run_set::{RunId, RunRef, RunSet};
@@ -174,7 +174,7 @@ impl LsmStore {
     }
 
     /// Sets the hooks for the reads of all views. Call it at most once.
-    pub fn set_read_hooks(&self, hooks: Arc<dyn ReadHooks>) {
+    pub fn set_hooks(&self, hooks: Arc<dyn RuntimeHooks>) {
         assert!(self.shared.context.hooks.set(hooks).is_ok(), "the read hooks are set only once");
     }
 

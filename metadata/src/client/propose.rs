@@ -25,6 +25,7 @@ use cairn_state_machine::{Operation, Outcome, Rejection, RequestId};
 use minicbor::{Decode, Encode};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::session::Session;
@@ -75,6 +76,13 @@ pub struct QueuedProposal {
     pub origin: Origin,
     pub operations: Arc<EncodedOperations>,
     pub reply: oneshot::Sender<ProposalResult>,
+    queued: Instant,
+}
+
+impl QueuedProposal {
+    pub fn new(origin: Origin, operations: Arc<EncodedOperations>, reply: oneshot::Sender<ProposalResult>) -> Self {
+        Self { origin, operations, reply, queued: Instant::now() }
+    }
 }
 
 #[derive(Debug)]
@@ -165,7 +173,7 @@ impl Proposer {
         }
         let operations = Arc::new(EncodedOperations::encode(&[])?);
         let (reply, response) = oneshot::channel();
-        let waiting = QueuedProposal { origin: Origin::Operator(confirmation), operations, reply };
+        let waiting = QueuedProposal::new(Origin::Operator(confirmation), operations, reply);
         self.queue.try_send(waiting).map_err(|_| ProposeError::Overloaded)?;
         match tokio::time::timeout(self.timeout(), response).await {
             Ok(Ok(Ok(_))) => Ok(()),
@@ -192,7 +200,7 @@ impl Proposer {
     ) -> Result<ProposalResponse, ProposeError> {
         let operations = self.encode(operations)?;
         let (reply, response) = oneshot::channel();
-        let waiting = QueuedProposal { origin: Origin::Session(session.clone(), number), operations, reply };
+        let waiting = QueuedProposal::new(Origin::Session(session.clone(), number), operations, reply);
         self.queue.send(waiting).await.expect("the node is running");
         Ok(response.await.expect("the node is running").expect("the node is the leader"))
     }
@@ -237,7 +245,7 @@ impl Proposer {
                 .as_ref()
                 .map_or(Origin::NoSession, |number| Origin::Session(number.session.clone(), number.number));
             let (reply, response) = oneshot::channel();
-            let waiting = QueuedProposal { origin, operations: operations.clone(), reply };
+            let waiting = QueuedProposal::new(origin, operations.clone(), reply);
             // An earlier attempt may still commit, whatever happens to this one.
             let is_retry = std::mem::replace(submitted, true);
             match self.queue.try_send(waiting) {

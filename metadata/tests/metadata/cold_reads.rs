@@ -130,10 +130,10 @@ fn single_worker_serves_requests_while_bounded_reads_wait() {
         runtime.spawn(async move { done.send((number, read_register(&view, number))).unwrap() });
     };
     let next = || results.recv_timeout(TIMEOUT).expect("the worker is free");
-    for number in [400, 800, 1200] {
+    for number in [400, 800, 1200].into_iter().cycle().take(17) {
         spawn_read(client.read_stale(), number);
     }
-    assert!(matches!(next(), (_, Err(RowError::Busy(_)))), "one of three reads exceeds the bound");
+    assert!(matches!(next(), (_, Err(RowError::Busy(_)))), "two reads run, fourteen wait, and one exceeds the bound");
     spawn_read(client.read_stale(), 0);
     assert!(matches!(next(), (0, Ok(()))), "a cached row needs no slot");
 
@@ -146,7 +146,7 @@ fn single_worker_serves_requests_while_bounded_reads_wait() {
     assert!(results.try_recv().is_err());
 
     gate.open();
-    (0..4).for_each(|_| next().1.unwrap());
+    (0..18).for_each(|_| next().1.unwrap());
     assert_eq!(runtime.block_on(written).unwrap().unwrap(), [Outcome::Done]);
     read_register(&client.read_stale(), 2800).expect("the slots are free again");
     assert_eq!(value_of(&client.read_stale(), &register(2400)), Some(1));
@@ -218,7 +218,7 @@ impl Member {
         let rows = LsmStore::open(options, set, &directories()).unwrap();
         let config = Arc::new(MetadataConfig::new(NODE, VOTER, directories(), 2));
         let reads = Arc::new(DeviceReads::new(&config));
-        rows.set_read_hooks(reads.clone());
+        rows.set_hooks(reads.clone());
         let applied = Arc::new(Applied::new(state, FlushPolicy::default(), STATE_MACHINE_VERSION));
         let applier = Applier::new(rows.clone(), applied.clone(), config.clone());
         Self { applier, evaluator: Evaluator { rows, applied, config }, reads }

@@ -39,6 +39,7 @@ pub(super) async fn get(
         match result {
             Ok(history) => {
                 (node.latest, node.used_bytes) = (history.series.latest.traffic(), history.used_bytes);
+                node.bottleneck = history.bottleneck;
                 histories.push(history);
             }
             Err(error) => node.error = Some(error.to_string()),

@@ -42,6 +42,7 @@ impl MetricsSource for StorageMetrics {
         capacity::register_reserves(cairn, &self.local_drives.opened());
         register::counter(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());
         memory::register(cairn, &self.memory);
+        super::waits::register(cairn);
         certificates::register(cairn, self.certificates.expiry(), self.clock.wall());
         peers::register(cairn, self.listener.counts());
         let mut text = String::new();

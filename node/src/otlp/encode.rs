@@ -147,6 +147,7 @@ fn child_span(trace: &Trace, Span { step, start, end }: &Span, id: u64) -> Messa
         Step::ChunkRead(access) => span.name("chunk read").chunk(trace, access),
         Step::ChunkWrite(access) => span.name("chunk write").chunk(trace, access),
         Step::HedgedRead => span.name("hedged read"),
+        Step::Wait(queue) => span.name("wait").text("cairn.queue", queue.name()),
         Step::Flush { objects } => span.name("packer flush").number("cairn.flush.objects", objects as u64),
     };
     match end {

@@ -254,6 +254,7 @@ impl Applicant<'_> {
             address: listen,
             services,
             memory_bytes: ListenerOptions::MEMORY_BYTES,
+            links: Default::default(),
         };
         let listener = Listener::start(options, &**self.network, self.entropy.clone()).await;
         let listener = listener.with_context(|| format!("cannot listen for other nodes on {listen}"))?;

@@ -12,6 +12,7 @@ use cairn_core::{DriveId, Drives, NodeId, watch};
 use cairn_metadata::Client;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::RowError;
+use cairn_state_machine::batch::RELEASE_0_4_VERSION;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
@@ -71,6 +72,15 @@ impl RemoteDrives {
                 let remote = RemoteDrive::new(self.pool.clone(), row.node, drive);
                 self.drives.insert(remote.clone());
                 known.insert(drive, remote);
+            }
+        }
+        if self.client.machine_version() >= RELEASE_0_4_VERSION {
+            let mut drive_counts = BTreeMap::<NodeId, usize>::new();
+            for remote in known.values() {
+                *drive_counts.entry(remote.node()).or_default() += 1;
+            }
+            for (node, drives) in drive_counts {
+                self.pool.set_drive_count(node, drives);
             }
         }
         let zones: BTreeMap<NodeId, String> =

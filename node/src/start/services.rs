@@ -333,6 +333,7 @@ impl<'a> Shared<'a> {
         };
         config.observers.push(admin.tracer().buffer.clone());
         config.memory_bytes_max = env.memory.transfers;
+        config.extra_upload_bytes = env.memory.bytes_lent_to_uploads(&self.memory.stored());
         config.document_bytes_max = env.memory.documents;
         config.large_connections_max = env.memory.large_connections_max();
         let affordable = config.connections_max.min(env.memory.connections_max());

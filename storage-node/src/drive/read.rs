@@ -11,9 +11,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::bulk::SizeClass;
 use cairn_core::chunk::BLOCK_HASH_BYTES;
 use cairn_core::chunk_store::ChunkStat;
 use cairn_core::stripe::{LARGE_BLOCK_BYTES, SMALL_BLOCK_BYTES};
+use cairn_core::waits::{self, Queue};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkSlice};
 use cairn_journal::{JournalError, Record, RecordHeader, RecordLocation, WriterMode};
 use tokio_util::task::AbortOnDropHandle;
@@ -102,6 +104,9 @@ impl DriveInner {
         };
         let started = self.clock.elapsed();
         let bytes = range.len();
+        if SizeClass::of(bytes as u64) == SizeClass::Small {
+            self.write_queue.record_small_work();
+        }
         let read = move |inner: &Self| {
             let started = inner.clock.elapsed();
             Ok((expect_hit(inner.read_slice(name, &range, mode))?, inner.clock.elapsed().since(started)))
@@ -408,14 +413,15 @@ impl DriveInner {
                 result
             })
         };
-        if let Some(slot) = self.reads.try_acquire(1) {
+        if let Some(slot) = self.reads.try_acquire() {
             return self.join_result(reading(slot).await)?;
         }
         // No slot is free, so wait for one in a separate task. Slots are granted in order, so if the caller stopped polling this
         // future, as one that reads from several drives may, it would block all later reads.
-        let inner = self.clone();
+        let (inner, wait) = (self.clone(), waits::begin(Queue::DriveRead));
         let waiting = tokio::spawn(async move {
-            let slot = inner.reads.acquire(1).await.map_err(|QueueFull| ChunkError::Busy(inner.id))?;
+            let slot = inner.reads.acquire().await.map_err(|QueueFull| ChunkError::Busy(inner.id))?;
+            drop(wait);
             inner.join_result(reading(slot).await)?
         });
         self.join_result(AbortOnDropHandle::new(waiting).await)?

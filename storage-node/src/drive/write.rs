@@ -4,17 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_core::bulk::{BURST_BYTES, BulkLimits, BulkPermit, BulkQueue, QueueFull, SizeClass};
 use cairn_core::fault::{Fault, FaultKind};
+use cairn_core::waits::Queue;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord};
 use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::files::is_full;
 use cairn_journal::{Append, JournalError, RecordLocation};
-use tokio::sync::OwnedSemaphorePermit;
 
-use super::{DriveInner, blocks};
-use crate::admission::QueueFull;
+use super::DriveInner;
 use crate::head_cache::CachedHead;
 use crate::name_locks::NameGuard;
+use crate::options::DriveOptions;
 use crate::verify::record_name;
 
 /// A write that is pending for this long counts as hung. A healthy disk writes one group, at most 64 MiB, in far less time.
@@ -22,6 +23,18 @@ const WRITE_HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The space that a drive must find before it accepts chunks again, after it has hit a filesystem quota.
 const QUOTA_ROOM_BYTES: u64 = 32 << 20;
+
+/// The queue in front of the journal. It bounds the groups for which a small chunk, a read or the log has to wait.
+pub(super) fn new_queue(options: &DriveOptions) -> BulkQueue {
+    BulkQueue::new(BulkLimits {
+        queue: Queue::DriveWrite,
+        window_bytes_min: BURST_BYTES,
+        window_bytes_max: options.queue_bytes,
+        // Each sync costs a hard disk two seeks, so narrow windows can halve its rate.
+        undisturbed_factor: 4,
+        waiting_max: options.waiting_max,
+    })
+}
 
 impl DriveInner {
     pub(super) async fn put(self: &Arc<Self>, chunk: ChunkRecord) -> Result<(), ChunkError> {
@@ -40,7 +53,7 @@ impl DriveInner {
         let append = Append::new(record_name(&name), head_bytes.clone(), chunk.body);
         // Cache a copy of the header. The caller's may be a slice of a large buffer, which it would keep alive.
         let head = ChunkHeader::decode(&head_bytes).expect("an encoded header can be decoded");
-        let permit = self.reserve_queue_space(&append).await?;
+        let permit = self.admit(SizeClass::of(body_bytes as u64), &append).await?;
         let inner = self.clone();
         self.join_result(tokio::spawn(inner.append(append, Arc::new(head), held, permit)).await)?
     }
@@ -50,9 +63,12 @@ impl DriveInner {
         append: Append,
         head: Arc<ChunkHeader>,
         held: NameGuard,
-        permit: OwnedSemaphorePermit,
+        permit: BulkPermit,
     ) -> Result<(), ChunkError> {
+        let started = self.clock.elapsed();
         let location = self.journal.append(append).await.map_err(|error| self.write_error(&error))?;
+        self.write_queue.record_latency(self.clock.elapsed().since(started));
+        permit.record_progress(location.stored_bytes());
         drop(permit);
         let name = *head.name();
         // The record is already durable, so if the index fails now, the caller gets an error although the chunk is stored.
@@ -64,11 +80,10 @@ impl DriveInner {
         Ok(())
     }
 
-    /// Reserves all of a chunk's queue space in one step (invariant 14). A chunk larger than the queue takes the whole
-    /// queue.
-    async fn reserve_queue_space(&self, append: &Append) -> Result<OwnedSemaphorePermit, ChunkError> {
-        let wanted = blocks(append.stored_bytes()).min(self.write_queue_blocks);
-        self.write_queue.acquire(wanted).await.map_err(|QueueFull| ChunkError::Busy(self.id))
+    /// Reserves all of a chunk's queue space in one step (invariant 14). As in the journal, a chunk counts as at least one block.
+    async fn admit(&self, size: SizeClass, append: &Append) -> Result<BulkPermit, ChunkError> {
+        let bytes = append.stored_bytes().max(cairn_journal::BLOCK_BYTES);
+        self.write_queue.admit(size, bytes).await.map_err(|QueueFull| ChunkError::Busy(self.id))
     }
 
     /// Handles a put of an existing name. An identical chunk is a retry and succeeds. Names are never reused, so a

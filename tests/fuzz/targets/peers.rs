@@ -78,7 +78,14 @@ pub fn wire_request(input: &[u8]) -> bool {
         let (network, (gossip, _inbox)) = (SimulatedNetwork::new(0), GossipService::new());
         let (services, memory_bytes) =
             (Services::default().with(ServiceId::MEMBERSHIP, gossip), ListenerOptions::MEMORY_BYTES);
-        let options = ListenerOptions { node: NodeId(1), keys: key().into(), address: ADDRESS, services, memory_bytes };
+        let options = ListenerOptions {
+            node: NodeId(1),
+            keys: key().into(),
+            address: ADDRESS,
+            services,
+            memory_bytes,
+            links: Default::default(),
+        };
         let endpoint = network.endpoint(ADDRESS.ip());
         let _listener = Listener::start(options, &*endpoint, SeededEntropy::new(0)).await.unwrap();
         let (mut stream, hello) = (network.endpoint(PEER_IP.into()).connect(ADDRESS).await?, handshake(&[], hello));

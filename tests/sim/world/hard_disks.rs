@@ -2,6 +2,7 @@
 
 mod model;
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -165,6 +166,30 @@ impl Server {
         (result, latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default())
     }
 
+    /// Runs `work` while a client writes a small object four times a second. Also returns the longest time that one took.
+    async fn beside_writes<T>(&self, prefix: &str, work: impl Future<Output = T>) -> (T, Duration) {
+        let slowest = Cell::new(Duration::ZERO);
+        let writes = async {
+            let mut ticker = tokio::time::interval(Duration::from_millis(250));
+            for number in 0..u64::MAX {
+                ticker.tick().await;
+                let started = Instant::now();
+                self.send("PUT", format!("{prefix}-{number}"), "", SMALL_BYTES).await;
+                slowest.set(slowest.get().max(started.elapsed()));
+            }
+        };
+        // The uploads begin when the drives have seen small writes.
+        let work = async {
+            sleep(Duration::from_secs(1)).await;
+            work.await
+        };
+        tokio::select! {
+            biased;
+            result = Box::pin(work) => (result, slowest.get()),
+            () = Box::pin(writes) => unreachable!("the client never stops"),
+        }
+    }
+
     /// Runs a scrub of all disks, and returns the live bytes of one of them.
     async fn scrub(&self) -> usize {
         let reports = async || -> Vec<serde_json::Value> {
@@ -225,6 +250,29 @@ fn six_disks_keep_their_rates() {
 fn twelve_disks_keep_their_rates() {
     // With twelve disks, reads miss the target of 0.7 of the sequential rate: see docs/design/measurements.md.
     run_loads(8, 12, 0.6);
+}
+
+/// Twenty clients upload 10 MiB at 8+4, while another writes four small objects a second.
+#[test]
+fn small_writes_overtake_uploads_that_saturate_twelve_disks() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    with_large_stack(|| {
+        let mut machine =
+            Machine { world: World::new(1), disks: Disks::default(), paths: (1..=12).map(disk).collect() };
+        machine.paths.iter().for_each(|path| machine.disks.mount(path, 0));
+        machine.boot(async |server| {
+            server.send("PUT", String::new(), "", 0).await;
+            let quiet = server.beside_writes("quiet", sleep(Duration::from_secs(10))).await.1;
+            sleep(Duration::from_secs(10)).await;
+            let alone = server.load("PUT", "alone", 200, 20, 10 << 20).await;
+            let (shared, beside) =
+                server.beside_writes("beside", server.load("PUT", "shared", 400, 20, 10 << 20)).await;
+            println!("slowest small PUT: {quiet:?} alone, {beside:?} beside uploads, which keep {:.2}", shared / alone);
+            assert!(beside <= 4 * quiet && shared >= 0.75 * alone);
+        });
+    });
 }
 
 #[test]

@@ -18,6 +18,7 @@ use cairn_core::lock::Mutex;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
 use tokio::time::sleep;
 
 use cairn_cluster::network::{Acceptor, BoxStream, Network};
@@ -65,6 +66,8 @@ struct State {
     blocked: BTreeSet<(IpAddr, IpAddr)>,
     /// The latency for each (source, destination) pair, in addition to the delay from [`Faults`].
     latencies: BTreeMap<(IpAddr, IpAddr), Duration>,
+    /// For each machine with a limited rate: its bytes per second, and when it will have sent all that it has been given.
+    rates: BTreeMap<IpAddr, (u64, Instant)>,
     links: Vec<Weak<Link>>,
     next_port: u16,
 }
@@ -76,6 +79,14 @@ impl World {
 
     fn is_blocked(&self, from: IpAddr, to: IpAddr) -> bool {
         self.state.lock().blocked.contains(&(from, to))
+    }
+
+    /// Queues bytes at a machine's interface, and returns when they will have left it.
+    fn transmit(&self, from: IpAddr, bytes: usize) -> Instant {
+        let mut state = self.state.lock();
+        let Some((rate, idle_at)) = state.rates.get_mut(&from) else { return Instant::now() };
+        *idle_at = (*idle_at).max(Instant::now()) + Duration::from_secs_f64(bytes as f64 / *rate as f64);
+        *idle_at
     }
 
     fn delay(&self, from: IpAddr, to: IpAddr) -> Duration {
@@ -96,6 +107,7 @@ impl SimulatedNetwork {
             listeners: BTreeMap::new(),
             blocked: BTreeSet::new(),
             latencies: BTreeMap::new(),
+            rates: BTreeMap::new(),
             links: Vec::new(),
             next_port: 10_000,
         };
@@ -114,6 +126,11 @@ impl SimulatedNetwork {
     /// Sets the time that data takes in one direction.
     pub fn set_latency(&self, from: IpAddr, to: IpAddr, latency: Duration) {
         self.0.state.lock().latencies.insert((from, to), latency);
+    }
+
+    /// Makes all streams of a machine share one interface, which sends their bytes in order and has an unlimited queue.
+    pub fn set_rate(&self, machine: IpAddr, bytes_per_second: u64) {
+        self.0.state.lock().rates.insert(machine, (bytes_per_second, Instant::now()));
     }
 
     /// Blocks traffic from `from` to `to`. Data in flight is delayed rather than lost, as with TCP retransmission.

@@ -107,7 +107,31 @@ pub struct NodeMetrics {
     pub latest: Traffic,
     /// The size of its chunks.
     pub used_bytes: u64,
+    /// What has limited it during its latest sample; null if little work had to wait.
+    #[serde(default)]
+    pub bottleneck: Option<Bottleneck>,
 }
+
+/// The resource that limits a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Bottleneck {
+    /// Its cores are busy.
+    Cpu,
+    /// Reads or writes wait for its drives.
+    Drive,
+    /// Chunks wait for the network to other nodes.
+    Link,
+    /// Writes wait for earlier commits.
+    Log,
+    /// Requests wait for its memory budget.
+    Memory,
+    /// A resource that only a later release knows.
+    #[serde(other)]
+    Other,
+}
+
+display_as_json!(Bottleneck);
 
 /// When the drives will be full if the observed growth continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

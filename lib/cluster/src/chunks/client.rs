@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::bulk::SizeClass;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::Mutex;
+use cairn_core::waits::{self, Queue};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, watch};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
@@ -19,7 +21,7 @@ use tokio::time::{Instant, timeout};
 use super::health::HealthCache;
 use super::wire::{self, Malformed};
 use crate::call::{Call, CallError, CallResponse};
-use crate::class::Class;
+use crate::class::{CALLS_PER_DRIVE, Channel, Class};
 use crate::client::pool::Pool;
 use crate::message::Payload;
 use crate::service::{Declined, Method, ServiceId};
@@ -35,9 +37,8 @@ pub struct RemoteDrive {
     drive: DriveId,
     health_cache: Mutex<HealthCache>,
     is_in_other_zone: AtomicBool,
-    /// Limits the concurrent calls to this drive in each traffic class. The limit is half of that for the whole node, so that a
-    /// slow drive cannot take all connections.
-    calls: [Semaphore; 3],
+    /// Limits the concurrent calls to this drive in each channel, so that a slow drive cannot take all of its node's.
+    calls: [Semaphore; Channel::ALL.len()],
     /// Why the node is considered down, or `None` while it is considered alive.
     down_reason: watch::Sender<Option<Arc<str>>>,
 }
@@ -81,7 +82,10 @@ impl RemoteDrive {
     /// The pool need not know the node's address yet. The drive is reported as not writable until [`refresh_health`] or
     /// another call returns a health report.
     pub fn new(pool: Arc<Pool>, node: NodeId, drive: DriveId) -> Arc<Self> {
-        let calls = Class::ALL.map(|class| Semaphore::new(class.calls_max() / 2));
+        let calls = Channel::ALL.map(|channel| match channel.class() {
+            Class::Bulk => Semaphore::new(CALLS_PER_DRIVE),
+            class => Semaphore::new(class.calls_max() / 2),
+        });
         Arc::new(Self {
             pool,
             node,
@@ -121,15 +125,13 @@ impl RemoteDrive {
         self.unavailable(format!("node {} returned a {malformed}", self.node))
     }
 
+    fn request(&self, method: Method, arguments: &[&[u8]]) -> Call {
+        Call::new(ServiceId::CHUNKS, method, wire::encode_request(self.drive, arguments))
+    }
+
     /// Calls the node and caches any health report in the response.
-    async fn call(
-        &self,
-        class: Class,
-        method: Method,
-        arguments: &[&[u8]],
-        body: Payload,
-    ) -> Result<(Bytes, Payload), ChunkError> {
-        let call = Call::new(ServiceId::CHUNKS, method, wire::encode_request(self.drive, arguments)).with_body(body);
+    async fn call(&self, class: Class, call: Call) -> Result<(Bytes, Payload), ChunkError> {
+        let method = call.method;
         let mut down_reason = self.down_reason.subscribe();
         let result = tokio::select! {
             biased;
@@ -166,14 +168,15 @@ impl RemoteDrive {
     async fn call_in_turn(&self, class: Class, call: Call) -> Result<CallResponse, CallError> {
         // Wait for at most half of the timeout, so that time spent in this queue is not mistaken for a drive failure.
         let started = Instant::now();
-        let Ok(_permit) = timeout(CALL_TIMEOUT / 2, self.calls[class.index()].acquire()).await else {
+        let permits = &self.calls[Channel::of(class, call.size) as usize];
+        let Ok(_permit) = timeout(CALL_TIMEOUT / 2, waits::timed(Queue::Connection, permits.acquire())).await else {
             return Err(CallError::PoolExhausted(self.node.into()));
         };
         self.pool.call(self.node, class, call, CALL_TIMEOUT.saturating_sub(started.elapsed())).await
     }
 
     async fn fetch_head(&self, class: Class, method: Method, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
-        let (head, _) = self.call(class, method, &[&name.to_bytes()], Payload::empty()).await?;
+        let (head, _) = self.call(class, self.request(method, &[&name.to_bytes()])).await?;
         self.decode_chunk_head(&head)
     }
 
@@ -184,7 +187,8 @@ impl RemoteDrive {
 
     async fn fetch_slice(&self, method: Method, name: ChunkName, range: Range<u32>) -> Result<ChunkSlice, ChunkError> {
         let arguments = wire::encode_range(&name, &range);
-        let (head, body) = self.call(Class::Bulk, method, &[&arguments], Payload::empty()).await?;
+        let call = Call { size: SizeClass::of(range.len() as u64), ..self.request(method, &[&arguments]) };
+        let (head, body) = self.call(Class::Bulk, call).await?;
         let head = self.decode_chunk_head(&head)?;
         let Payload::Unverified(parts) = body else { return Err(self.malformed(Malformed("chunk"))) };
         let length: usize = parts.iter().map(Bytes::len).sum();
@@ -202,7 +206,7 @@ impl RemoteDrive {
         loop {
             let wanted = (limit - stats.len()).min(wire::PAGE_MAX);
             let arguments = wire::encode_page(after, wanted);
-            let (_, body) = self.call(Class::Control, wire::LIST, &[&arguments], Payload::empty()).await?;
+            let (_, body) = self.call(Class::Control, self.request(wire::LIST, &[&arguments])).await?;
             let Payload::Authenticated(bytes) = body else { return Err(self.malformed(Malformed("listing"))) };
             let page = wire::decode_stats(&bytes).map_err(|malformed| self.malformed(malformed))?;
             if page.len() > wanted {
@@ -230,7 +234,8 @@ impl ChunkStore for RemoteDrive {
     fn put(&self, chunk: ChunkRecord) -> BoxFuture<'_, Result<(), ChunkError>> {
         async move {
             let head = chunk.header.encode();
-            self.call(Class::Bulk, wire::PUT, &[&head], Payload::Unverified(chunk.body)).await?;
+            let call = Call { size: SizeClass::of(chunk.header.length().into()), ..self.request(wire::PUT, &[&head]) };
+            self.call(Class::Bulk, call.with_body(Payload::Unverified(chunk.body))).await?;
             Ok(())
         }
         .boxed()
@@ -255,7 +260,7 @@ impl ChunkStore for RemoteDrive {
 
     fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>> {
         async move {
-            let (existed, _) = self.call(Class::Control, wire::DELETE, &[&name.to_bytes()], Payload::empty()).await?;
+            let (existed, _) = self.call(Class::Control, self.request(wire::DELETE, &[&name.to_bytes()])).await?;
             match existed[..] {
                 [existed @ 0..=1] => Ok(existed == 1),
                 _ => Err(self.malformed(Malformed("answer"))),
@@ -271,7 +276,7 @@ impl ChunkStore for RemoteDrive {
     ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
         async move {
             let arguments = [&name.to_bytes()[..], &wire::encode_names(&candidates)];
-            let (others, _) = self.call(Class::Control, wire::DELETE_AROUND, &arguments, Payload::empty()).await?;
+            let (others, _) = self.call(Class::Control, self.request(wire::DELETE_AROUND, &arguments)).await?;
             wire::decode_names(&others).map_err(|malformed| self.malformed(malformed))
         }
         .boxed()
@@ -288,7 +293,7 @@ impl ChunkStore for RemoteDrive {
     ) -> BoxFuture<'_, Result<RangeDigest, ChunkError>> {
         async move {
             let bounds = wire::encode_bounds(after, until);
-            let (digest, _) = self.call(Class::Control, wire::DIGEST, &[&bounds], Payload::empty()).await?;
+            let (digest, _) = self.call(Class::Control, self.request(wire::DIGEST, &[&bounds])).await?;
             wire::decode_digest(&digest).map_err(|malformed| self.malformed(malformed))
         }
         .boxed()

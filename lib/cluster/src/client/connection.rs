@@ -17,6 +17,7 @@ use crate::handshake::{
     Authenticated, ConnectionKey, HandshakeError, HandshakeKey, HandshakeRejection, Keyring, initiate,
 };
 use crate::inbound::Inbound;
+use crate::link::{Links, NextMessage, Pacer};
 use crate::mac::MessageMac;
 use crate::message::Payload;
 use crate::network::Network;
@@ -34,6 +35,7 @@ pub(super) struct Identity {
     pub keys: Arc<Keyring>,
     pub network: Arc<dyn Network>,
     pub entropy: Arc<dyn Entropy>,
+    pub links: Links,
 }
 
 #[derive(Debug)]
@@ -42,6 +44,8 @@ pub(super) struct Connection {
     class: Class,
     peer: NodeId,
     sender: SendRequest<Outbound>,
+    links: Links,
+    next_message: NextMessage,
     requests: MessageMac,
     responses: MessageMac,
     last_used: Instant,
@@ -136,7 +140,9 @@ impl Connection {
             Ok(handshake_result) => handshake_result,
             Err(error) => return Ok(Err(error)),
         };
-        let io = TokioIo::new(GuardedIo::new(stream, None));
+        let (links, next_message) = (identity.links.clone(), NextMessage::default());
+        let pacer = Pacer::new(links.clone(), peer, class, next_message.clone());
+        let io = TokioIo::new(GuardedIo::new(stream, None, pacer));
         let (sender, connection) = http1::Builder::new()
             .max_headers(8)
             .handshake::<_, Outbound>(io)
@@ -151,7 +157,20 @@ impl Connection {
         let (requests, responses) = (MessageMac::first(session.initiator), MessageMac::first(session.responder));
         let (key_set, keyring) = (keys.clone(), identity.keys.clone());
         let last_used = Instant::now();
-        Ok(Ok(Self { target, class, peer, sender, requests, responses, last_used, handshake_key, key_set, keyring }))
+        Ok(Ok(Self {
+            target,
+            class,
+            peer,
+            sender,
+            links,
+            next_message,
+            requests,
+            responses,
+            last_used,
+            handshake_key,
+            key_set,
+            keyring,
+        }))
     }
 
     /// Whether the connection appears able to carry another call. If its key has been superseded, the peer is about to
@@ -181,6 +200,7 @@ impl Connection {
             timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
         };
         let streams = matches!(call.body, Payload::Frames(_));
+        self.next_message.announce(&call.body);
         let body = Outbound::new(address, self.requests.advance(), call.head, call.body, None);
         let mut request = hyper::Request::new(body);
         *request.method_mut() = hyper::Method::POST;
@@ -197,6 +217,7 @@ impl Connection {
             return Err(CallError::Declined(target, declined));
         }
         self.last_used = Instant::now();
+        self.links.record_call(self.peer, self.last_used - started);
         let response = CallResponse { from: self.peer, head: message.head, body: message.payload };
         Ok(match response.body {
             // Keep the connection alive until the stream is dropped.

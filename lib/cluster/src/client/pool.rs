@@ -1,15 +1,16 @@
 //! The pool of connections from this process to its peers.
 //!
-//! Each peer has a limited number of connections per class, opened on demand. A call reuses an idle connection, opens a
+//! Each peer has a limited number of calls per channel, and its connections are opened on demand. A call reuses an idle connection, opens a
 //! new one or waits for one; its deadline covers all three cases.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cairn_core::lock::Mutex;
+use cairn_core::waits::{self, Queue};
 use cairn_core::{Entropy, NodeId, WallTime};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -20,8 +21,9 @@ use super::backoff::ReconnectBackoff;
 use super::connection::{CallOutcome, Connection, Identity};
 use super::lane::Lane;
 use crate::call::{Call, CallError, CallResponse, ConnectError, Target};
-use crate::class::Class;
+use crate::class::{BULK_CALLS_MAX, CALLS_PER_DRIVE, Channel, Class};
 use crate::handshake::{HandshakeRejection, Keyring};
+use crate::link::Links;
 use crate::message::Payload;
 use crate::network::{Network, TransportSecurity};
 use crate::outbound::check_lengths;
@@ -40,21 +42,24 @@ struct Peer {
     address: SocketAddr,
     backoff: Mutex<ReconnectBackoff>,
     version_mismatch_logged: AtomicBool,
-    classes: [Connections; 3],
-}
-
-#[derive(Debug)]
-struct Connections {
-    permits: Arc<Semaphore>,
-    /// The most recently used connection is reused first, so that surplus connections stay idle and time out.
-    idle: Mutex<Vec<Connection>>,
+    /// The calls that may still begin, by [`Channel`].
+    permits: [Arc<Semaphore>; Channel::ALL.len()],
+    /// The number of permits of each bulk channel.
+    bulk_calls_max: AtomicUsize,
+    /// By [`Class`]. The most recently used connection is reused first, so that surplus connections stay idle and time out.
+    idle: [Mutex<Vec<Connection>>; Class::ALL.len()],
 }
 
 impl Peer {
     fn new(address: SocketAddr) -> Arc<Self> {
-        let classes = Class::ALL
-            .map(|class| Connections { permits: Arc::new(Semaphore::new(class.calls_max())), idle: Mutex::default() });
-        Arc::new(Self { address, backoff: Mutex::default(), version_mismatch_logged: AtomicBool::new(false), classes })
+        Arc::new(Self {
+            address,
+            backoff: Mutex::default(),
+            version_mismatch_logged: AtomicBool::new(false),
+            permits: Channel::ALL.map(|channel| Arc::new(Semaphore::new(channel.class().calls_max()))),
+            bulk_calls_max: AtomicUsize::new(Class::Bulk.calls_max()),
+            idle: Default::default(),
+        })
     }
 }
 
@@ -66,7 +71,13 @@ impl Pool {
         entropy: Arc<dyn Entropy>,
     ) -> Arc<Self> {
         assert_ne!(node, NodeId(0), "node id 0 is reserved");
-        Arc::new(Self { identity: Identity { node, keys: keys.into(), network, entropy }, peers: Mutex::default() })
+        let identity = Identity { node, keys: keys.into(), network, entropy, links: Links::default() };
+        Arc::new(Self { identity, peers: Mutex::default() })
+    }
+
+    /// The value for [`ListenerOptions::links`](crate::ListenerOptions::links).
+    pub fn links(&self) -> Links {
+        self.identity.links.clone()
     }
 
     pub fn node(&self) -> NodeId {
@@ -90,7 +101,19 @@ impl Pool {
             Some(peer) if peer.address == address => peer.backoff.lock().reset(),
             _ => {
                 peers.insert(Target::Node(node), Peer::new(address));
+                self.identity.links.forget(node);
             }
+        }
+    }
+
+    /// Allows as many bulk calls to a node as its drives can serve at once, so that hung drives cannot take those of the others. The
+    /// limit never falls. Do not call this while the node may run release 0.3.0, which would reject the additional connections.
+    pub fn set_drive_count(&self, node: NodeId, drives: usize) {
+        let Some(peer) = self.peers.lock().get(&Target::Node(node)).cloned() else { return };
+        let wanted = (drives * CALLS_PER_DRIVE).min(BULK_CALLS_MAX);
+        let added = wanted.saturating_sub(peer.bulk_calls_max.fetch_max(wanted, Ordering::Relaxed));
+        for channel in Channel::ALL.into_iter().filter(|channel| channel.class() == Class::Bulk) {
+            peer.permits[channel as usize].add_permits(added);
         }
     }
 
@@ -101,6 +124,7 @@ impl Pool {
     /// Removes a node that has left the cluster. Calls in progress are not interrupted.
     pub fn forget(&self, node: NodeId) {
         self.peers.lock().remove(&Target::Node(node));
+        self.identity.links.forget(node);
     }
 
     /// Creates a dedicated connection for calls that must arrive in order.
@@ -139,13 +163,14 @@ impl Pool {
         check_lengths(&call.head, &call.body)?;
         let deadline = Instant::now() + timeout;
         let peer = self.peer(target)?;
-        let connections = &peer.classes[class.index()];
-        let permits = timeout_at(deadline, connections.permits.clone().acquire_owned()).await;
+        let idle_connections = &peer.idle[class.index()];
+        let permits = peer.permits[Channel::of(class, call.size) as usize].clone();
+        let permits = timeout_at(deadline, waits::timed(Queue::Connection, permits.acquire_owned())).await;
         let permits = permits.map_err(|_| CallError::PoolExhausted(target))?.expect("this semaphore is never closed");
         let mut call = call;
         loop {
             // A separate statement, so that the lock is released before the next await.
-            let idle = connections.idle.lock().pop();
+            let idle = idle_connections.lock().pop();
             let connection = match idle {
                 Some(connection) if !connection.is_usable() => continue,
                 Some(connection) => connection,
@@ -155,11 +180,11 @@ impl Pool {
             if outcome.as_ref().is_err_and(CallError::may_have_happened) {
                 // The connection failed, so the idle ones may be dead too. Discard them, or each would cost a later call a full
                 // timeout.
-                connections.idle.lock().clear();
+                idle_connections.lock().clear();
             }
             match outcome? {
                 CallOutcome::Completed(response, connection) => {
-                    connections.idle.lock().extend(connection);
+                    idle_connections.lock().extend(connection);
                     return Ok(match response.body {
                         // Hold the permit until the stream is dropped.
                         Payload::Frames(frames) => {

@@ -11,7 +11,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use super::{Acceptor, BoxStream, Network};
+use super::{Acceptor, BoxStream, ByteStream, Network};
 
 /// Further connections are refused until the listener has accepted some.
 const BACKLOG_MAX: usize = 128;
@@ -47,6 +47,13 @@ impl IsolatedNetwork {
         let (sender, arrivals) = mpsc::channel(BACKLOG_MAX);
         listeners.insert(address, sender);
         Ok(Box::new(Listening { address, arrivals }))
+    }
+}
+
+impl ByteStream for tokio::io::DuplexStream {
+    /// The buffer is in memory, and its size is fixed.
+    fn limit_send_buffer(&self, _: usize) -> io::Result<bool> {
+        Ok(false)
     }
 }
 

@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{Acceptor, BoxStream, Network};
+use super::{Acceptor, BoxStream, ByteStream, Network};
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpNetwork;
@@ -23,6 +23,12 @@ impl TcpNetwork {
 fn configure(stream: TcpStream) -> io::Result<BoxStream> {
     stream.set_nodelay(true)?;
     Ok(Box::new(stream))
+}
+
+impl ByteStream for TcpStream {
+    fn limit_send_buffer(&self, bytes: usize) -> io::Result<bool> {
+        cairn_platform::network::limit_send_buffer(self, bytes)
+    }
 }
 
 impl Network for TcpNetwork {

@@ -31,7 +31,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerCo
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::{Acceptor, BoxStream, Network, TransportSecurity};
+use super::{Acceptor, BoxStream, ByteStream, Network, TransportSecurity};
 
 /// The TLS record type `handshake`, the first byte of a TLS connection. A cluster handshake starts with a letter.
 const TLS_HANDSHAKE_RECORD: u8 = 22;
@@ -260,6 +260,33 @@ impl LazyTlsStream {
             Self::Done(stream) => Poll::Ready(Ok(Pin::new(stream))),
             Self::Handshaking(_) | Self::Failed => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
+    }
+}
+
+impl ByteStream for LazyTlsStream {
+    fn limit_send_buffer(&self, bytes: usize) -> io::Result<bool> {
+        match self {
+            Self::Done(stream) => stream.limit_send_buffer(bytes),
+            Self::Handshaking(_) | Self::Failed => Err(io::ErrorKind::NotConnected.into()),
+        }
+    }
+}
+
+impl ByteStream for BufReader<BoxStream> {
+    fn limit_send_buffer(&self, bytes: usize) -> io::Result<bool> {
+        self.get_ref().limit_send_buffer(bytes)
+    }
+}
+
+impl ByteStream for tokio_rustls::server::TlsStream<BufReader<BoxStream>> {
+    fn limit_send_buffer(&self, bytes: usize) -> io::Result<bool> {
+        self.get_ref().0.limit_send_buffer(bytes)
+    }
+}
+
+impl ByteStream for tokio_rustls::client::TlsStream<BoxStream> {
+    fn limit_send_buffer(&self, bytes: usize) -> io::Result<bool> {
+        self.get_ref().0.limit_send_buffer(bytes)
     }
 }
 

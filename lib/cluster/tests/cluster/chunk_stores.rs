@@ -76,6 +76,7 @@ async fn connected(
         address: loopback(),
         services,
         memory_bytes: ListenerOptions::MEMORY_BYTES,
+        links: Default::default(),
     };
     let listener = Listener::start(listening, theirs, entropy.clone()).await.unwrap();
     let pool = Pool::new(NodeId(1), key(&SECRET), ours, entropy);

@@ -109,6 +109,7 @@ impl Fixture {
                 address: loopback(),
                 services,
                 memory_bytes: ListenerOptions::MEMORY_BYTES,
+                links: Default::default(),
             };
             let listener = Listener::start(options, &TcpNetwork, entropy.clone()).await.unwrap();
             pool.set_address(node, listener.address());

@@ -7,5 +7,6 @@ mod chunk_stores;
 mod encrypted;
 mod health;
 mod membership;
+mod sharing;
 mod strangers;
 mod support;

@@ -54,6 +54,7 @@ impl Member {
             address: at,
             services,
             memory_bytes: ListenerOptions::MEMORY_BYTES,
+            links: Default::default(),
         };
         Listener::start(options, &TcpNetwork, SystemEntropy::shared()).await.unwrap()
     }
@@ -108,6 +109,7 @@ impl Member {
             address,
             services,
             memory_bytes: ListenerOptions::MEMORY_BYTES,
+            links: Default::default(),
         };
         let listener = Listener::start(listening, &*endpoint, entropy.clone()).await.unwrap();
         let pool = Pool::new(id, key(&SECRET), endpoint, entropy);

@@ -21,6 +21,7 @@ pub struct FairSemaphore(Arc<Mutex<State>>);
 struct State {
     free: u64,
     has_reserve: bool,
+    account_limit: u64,
     held: Holdings,
     granted: BTreeMap<Ticket, u64>,
     waiting: FairQueue<Waiter>,
@@ -45,6 +46,7 @@ impl FairSemaphore {
         Self(Arc::new(Mutex::new(State {
             free: permits as u64,
             has_reserve: false,
+            account_limit: u64::MAX,
             held: Holdings::default(),
             granted: BTreeMap::new(),
             waiting: FairQueue::new(usize::MAX),
@@ -56,6 +58,13 @@ impl FairSemaphore {
     #[must_use]
     pub fn with_reserve(self) -> Self {
         self.state().has_reserve = true;
+        self
+    }
+
+    /// Makes an account wait while it holds this many permits or more.
+    #[must_use]
+    pub fn with_account_limit(self, permits: u64) -> Self {
+        self.state().account_limit = permits;
         self
     }
 
@@ -93,6 +102,9 @@ impl FairSemaphore {
 
 impl State {
     fn is_eligible(&self, share: Share) -> bool {
+        if self.held.of_account(share) >= self.account_limit {
+            return false;
+        }
         let is_within = |(held, factor)| held < self.free.saturating_mul(factor);
         !self.has_reserve || self.held.rank(share).into_iter().zip(HELD_PER_FREE).all(is_within)
     }

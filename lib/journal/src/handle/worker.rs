@@ -8,9 +8,11 @@ use std::time::Duration;
 use cairn_core::clock::MonotonicTime;
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::waits::{self, Queue as WaitQueue};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::Instant;
 
 use super::SharedResult;
 use crate::error::JournalError;
@@ -33,7 +35,7 @@ const LINGER_POLLS_MAX: usize = 1000;
 type Control = Box<dyn FnOnce(&mut Journal) + Send>;
 
 pub(super) enum Command {
-    Append { append: Append, done: Completion },
+    Append { append: Append, queued: Instant, done: Completion },
     Control { action: Control },
     Close { done: oneshot::Sender<SharedResult<()>> },
 }
@@ -44,7 +46,11 @@ impl Command {
         permits: OwnedSemaphorePermit,
         done: impl FnOnce(SharedResult<RecordLocation>) + Send + 'static,
     ) -> Self {
-        Self::Append { append, done: Completion { done: Some(Box::new(done)), _permits: permits } }
+        Self::Append {
+            append,
+            queued: Instant::now(),
+            done: Completion { done: Some(Box::new(done)), _permits: permits },
+        }
     }
 }
 
@@ -155,7 +161,8 @@ struct Batch {
 impl Batch {
     fn add(&mut self, command: Command) {
         match command {
-            Command::Append { append, done } => {
+            Command::Append { append, queued, done } => {
+                waits::record(WaitQueue::Journal, queued.elapsed());
                 self.bytes += append.stored_bytes();
                 self.appends.push_back(append);
                 self.waiting.push_back(done);

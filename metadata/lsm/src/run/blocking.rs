@@ -1,7 +1,7 @@
 //! Reads that have to wait for a device. The store's owner decides where they run and how many may wait at once.
 //!
 //! ```text
-//! block caches --miss--> page cache, without waiting --miss, or no open file--> ReadHooks::wait_for_device
+//! block caches --miss--> page cache, without waiting --miss, or no open file--> RuntimeHooks::wait_for_device
 //! ```
 
 use core::fmt::Debug;
@@ -17,17 +17,20 @@ use crate::run_set::RunId;
 pub enum ReadClass {
     /// Always waits for the device. Only for callers of which there are few, because each blocks a thread.
     Essential,
-    /// Waits for the device unless [`ReadHooks::wait_for_device`] refuses.
+    /// Waits for the device unless [`RuntimeHooks::wait_for_device`] refuses.
     Client,
     /// Fails with [`LsmError::WouldBlock`](crate::LsmError::WouldBlock).
     CachedOnly,
 }
 
-/// Connects the reads of views to the caller's runtime. Without hooks, a read blocks its thread.
-pub trait ReadHooks: Send + Sync + Debug + 'static {
+/// Connects the store to the caller's runtime. Without hooks, a read blocks its thread, and the store starts no threads.
+pub trait RuntimeHooks: Send + Sync + Debug + 'static {
     /// Runs `read`, which blocks. An implementation must call it exactly once, except that it may refuse a [`ReadClass::Client`]
     /// read by returning without the call. No lock that another read needs is held meanwhile.
     fn wait_for_device(&self, class: ReadClass, read: &mut dyn FnMut());
+
+    /// Whether the copies of a new run may be synced and verified on a thread each. A deterministic simulation must return false.
+    fn may_use_threads(&self) -> bool;
 
     /// Reports that a read found no intact copy of a part of this run. Must not block.
     fn found_unreadable(&self, run: RunId);

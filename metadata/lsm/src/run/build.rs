@@ -33,7 +33,7 @@ const WRITE_BYTES: usize = 1024 * 1024;
 
 /// A run is synced each time this much has been written. A single large sync at the end would delay small syncs, such as those of
 /// the log.
-const SYNC_BYTES: u64 = 8 * 1024 * 1024;
+const SYNC_BYTES: u64 = cairn_core::bulk::BURST_BYTES;
 
 /// The read size for verification. At least one block is always read.
 const READ_BACK_BYTES: u64 = 1024 * 1024;
@@ -48,6 +48,7 @@ pub struct RunBuilder {
     files: Arc<dyn FileSystem>,
     header: Header,
     outputs: Vec<Output>,
+    uses_threads: bool,
     block: BlockBuilder,
     separator: Vec<u8>,
     /// The index blocks, each with the separator key that marks where its first data block begins.
@@ -68,7 +69,12 @@ cairn_core::opaque_debug!(RunBuilder, header, entries);
 
 impl RunBuilder {
     /// Creates the run's files. The directories exist.
-    pub fn create(files: Arc<dyn FileSystem>, directories: &[PathBuf], header: Header) -> Result<Self, LsmError> {
+    pub fn create(
+        files: Arc<dyn FileSystem>,
+        directories: &[PathBuf],
+        header: Header,
+        uses_threads: bool,
+    ) -> Result<Self, LsmError> {
         assert!(!directories.is_empty(), "a run needs at least one directory");
         let mut outputs = Vec::with_capacity(directories.len());
         for directory in directories {
@@ -81,6 +87,7 @@ impl RunBuilder {
             files,
             header,
             outputs,
+            uses_threads,
             block: BlockBuilder::default(),
             separator: Vec::new(),
             indexes: Vec::new(),
@@ -149,11 +156,30 @@ impl RunBuilder {
     }
 
     fn sync(&mut self) -> Result<(), LsmError> {
-        for Output { copy, .. } in &self.outputs {
-            copy.file.sync_data().map_err(|source| LsmError::Write { path: copy.path.clone(), source })?;
-        }
+        self.for_each_output(|Output { copy, .. }| {
+            copy.file.sync_data().map_err(|source| LsmError::Write { path: copy.path.clone(), source })
+        })?;
         self.synced_bytes = self.written_bytes;
         Ok(())
+    }
+
+    /// Runs a step that waits for a device. The copies are on different drives, so they wait concurrently if threads are allowed.
+    fn for_each_output(&self, step: impl Fn(&Output) -> Result<(), LsmError> + Sync) -> Result<(), LsmError> {
+        if !self.uses_threads || self.outputs.len() == 1 {
+            return self.outputs.iter().try_for_each(step);
+        }
+        let step = &step;
+        std::thread::scope(|scope| {
+            let spawn = |output| (output, std::thread::Builder::new().spawn_scoped(scope, move || step(output)));
+            for (output, thread) in Vec::from_iter(self.outputs.iter().map(spawn)) {
+                match thread {
+                    Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?,
+                    // The process has reached its limit of threads, which must not stop a flush.
+                    Err(_) => step(output)?,
+                }
+            }
+            Ok(())
+        })
     }
 
     fn push(&mut self, part: Bytes) {
@@ -172,8 +198,8 @@ impl RunBuilder {
         Ok(())
     }
 
-    /// Writes the index, the filter and the footer, and syncs all copies. The result must still be read back.
-    pub fn finish(mut self) -> Result<ReadBack, LsmError> {
+    /// Writes the index, the filter and the footer, and then syncs and verifies all copies.
+    pub fn finish(mut self) -> Result<(RunRef, Vec<RunCopy>), LsmError> {
         if !self.block.is_empty() {
             self.close_block()?;
         }
@@ -194,10 +220,6 @@ impl RunBuilder {
         self.push(Bytes::copy_from_slice(&trailer.encode()));
         self.write()?;
         self.sync()?;
-        for Output { directory, .. } in &self.outputs {
-            let synced = self.files.sync_dir(directory);
-            synced.map_err(|source| LsmError::Write { path: directory.clone(), source })?;
-        }
         let name = RunRef {
             id: self.header.id,
             after: self.header.after,
@@ -210,7 +232,11 @@ impl RunBuilder {
         };
         assert_eq!(name.file_bytes, trailer.footer_at + trailer.footer_bytes + TRAILER_BYTES as u64);
         assert_eq!(self.synced_bytes, name.file_bytes, "a run is synced completely before it is read back");
-        Ok(ReadBack::new(name, self.outputs.into_iter().map(|output| output.copy).collect()))
+        self.for_each_output(|Output { directory, copy }| {
+            self.files.sync_dir(directory).map_err(|source| LsmError::Write { path: directory.clone(), source })?;
+            ReadBack::new(name, vec![copy.clone()]).step(u64::MAX).map(drop)
+        })?;
+        Ok((name, self.outputs.into_iter().map(|output| output.copy).collect()))
     }
 }
 
@@ -261,11 +287,6 @@ impl ReadBack {
             (self.copy, self.block) = (self.copy + 1, 0);
         }
         Ok(true)
-    }
-
-    pub fn into_parts(self) -> (RunRef, Vec<RunCopy>) {
-        assert_eq!(self.copy, self.copies.len(), "every copy of a run is read back before the run is used");
-        (self.name, self.copies)
     }
 }
 

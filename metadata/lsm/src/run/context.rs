@@ -8,7 +8,7 @@ use cairn_core::lock::Mutex;
 use cairn_journal::files::FileSystem;
 
 use super::block::Block;
-use super::blocking::ReadHooks;
+use super::blocking::RuntimeHooks;
 use super::cache::Cache;
 use super::copies::{DamageReports, OpenFiles};
 use super::format::BlockIndex;
@@ -28,7 +28,7 @@ pub(super) enum IndexPart {
 pub(crate) struct RunContext {
     pub(crate) files: Arc<dyn FileSystem>,
     pub(crate) reports: DamageReports,
-    pub(crate) hooks: OnceLock<Arc<dyn ReadHooks>>,
+    pub(crate) hooks: OnceLock<Arc<dyn RuntimeHooks>>,
     pub(super) open_files: OpenFiles,
     pub(super) block_cache: Cache<Block>,
     /// Separate from the block cache, so that data blocks do not evict the filters that every lookup needs.

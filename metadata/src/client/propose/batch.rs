@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_core::waits::{self, Queue};
 use cairn_state_machine::batch::PROPOSAL_OPERATIONS_MAX;
 use cairn_state_machine::{Operation, Outcome};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::encoded::{EncodedOperations, PROPOSAL_BYTES_MAX, batch_entry};
 use super::{Origin, ProposalResponse, ProposalResult, QueuedProposal, forward};
@@ -96,7 +98,7 @@ impl BatchBuilder {
     /// checked.
     pub(super) fn begin_with(&mut self, operation: Operation) {
         let operations = Arc::new(EncodedOperations::encode(&[operation]).expect("the operation is small"));
-        self.add(QueuedProposal { origin: Origin::Leader, operations, reply: oneshot::channel().0 });
+        self.add(QueuedProposal::new(Origin::Leader, operations, oneshot::channel().0));
         self.proposals.rotate_right(1);
     }
 
@@ -156,6 +158,10 @@ impl BatchBuilder {
     }
 
     fn into_replies(self) -> Replies {
+        let now = Instant::now();
+        for proposal in &self.proposals {
+            waits::record(Queue::Log, now - proposal.queued);
+        }
         Replies(self.proposals.into_iter().map(|waiting| waiting.reply).collect())
     }
 }

@@ -148,7 +148,7 @@ pub(crate) async fn handle(proposer: &Proposer, body: &Bytes) -> Result<Bytes, P
     for (item, operations) in forwarded.proposals.into_iter().zip(operations) {
         let (reply, result) = oneshot::channel();
         let origin = Origin::Peer(item.request);
-        let queued = proposer.queue.try_send(QueuedProposal { origin, operations: Arc::new(operations), reply });
+        let queued = proposer.queue.try_send(QueuedProposal::new(origin, Arc::new(operations), reply));
         waiting.push(match queued {
             Ok(()) => Ok(result),
             Err(TrySendError::Full(_)) => Err(ForwardResult::Busy),

@@ -11,9 +11,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::bulk::BURST_BYTES;
 use cairn_core::lock::Mutex;
 use cairn_core::units::{GIB, MIB};
 use cairn_core::{Clock, Entropy, WallTime};
+use cairn_journal::files::File;
 use cairn_journal::{FileSystem, WriterMode};
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, oneshot};
@@ -186,7 +188,7 @@ impl DirectoryStore {
             remove_temporary(files, &temporary);
             return Err(error);
         }
-        let synced = file.write_all_vectored_at(&[contents], 0).and_then(|()| file.sync_data());
+        let synced = write_in_bursts(&*file, contents);
         drop(file);
         let renamed = synced.and_then(|()| self.rename(files, &temporary, name));
         if renamed.is_err() {
@@ -314,6 +316,20 @@ impl DirectoryStore {
             Err(error) if is_missing(&error) => Ok(()),
             synced => synced.map_err(self.failed("delete a file")),
         }
+    }
+}
+
+/// Writes and syncs a file. One sync of a whole pack would delay the syncs of the log, if the directory shares a disk with it.
+fn write_in_bursts(file: &dyn File, mut contents: Bytes) -> io::Result<()> {
+    let mut offset = 0;
+    loop {
+        let burst = contents.split_to(contents.len().min(BURST_BYTES as usize));
+        file.write_all_vectored_at(&[burst], offset)?;
+        file.sync_data()?;
+        if contents.is_empty() {
+            return Ok(());
+        }
+        offset += BURST_BYTES;
     }
 }
 

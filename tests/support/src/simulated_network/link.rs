@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf as _, Bytes};
+use cairn_cluster::network::ByteStream;
 use cairn_core::Entropy as _;
 use cairn_core::lock::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -15,7 +16,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::World;
 
-/// The most bytes in flight in one direction before the writer blocks.
+/// The most bytes in flight in one direction before the writer blocks, unless it has set its own limit.
 const PIPE_BYTES: usize = 256 * 1024;
 
 #[derive(Debug)]
@@ -31,6 +32,7 @@ struct Pipe {
     /// Writes in flight, with their arrival times.
     written: VecDeque<(Instant, Bytes)>,
     bytes: usize,
+    bytes_max: Option<usize>,
     /// The bytes that may still pass before the stream is reset.
     allowance: Option<u64>,
     ended: bool,
@@ -101,6 +103,13 @@ impl Drop for End {
     }
 }
 
+impl ByteStream for End {
+    fn limit_send_buffer(&self, bytes: usize) -> io::Result<bool> {
+        self.link.pipe(self.out).bytes_max = Some(bytes);
+        Ok(true)
+    }
+}
+
 impl AsyncRead for End {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
@@ -159,7 +168,7 @@ impl AsyncWrite for End {
         if pipe.broken || pipe.ended {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        let mut taken = bytes.len().min(PIPE_BYTES.saturating_sub(pipe.bytes));
+        let mut taken = bytes.len().min(pipe.bytes_max.unwrap_or(PIPE_BYTES).saturating_sub(pipe.bytes));
         if taken == 0 && !bytes.is_empty() {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
@@ -180,7 +189,8 @@ impl AsyncWrite for End {
             written[(flip >> 3) as usize % taken] ^= 1 << (flip & 7);
         }
         // Preserve the order of writes.
-        let arrives = (Instant::now() + delay).max(pipe.written.back().map_or_else(Instant::now, |(last, _)| *last));
+        let sent = world.transmit(self.link.machines[self.out], taken);
+        let arrives = (sent + delay).max(pipe.written.back().map_or_else(Instant::now, |(last, _)| *last));
         pipe.bytes += taken;
         pipe.written.push_back((arrives, Bytes::from(written)));
         pipe.reader.take().into_iter().for_each(Waker::wake);

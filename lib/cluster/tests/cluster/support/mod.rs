@@ -125,15 +125,17 @@ impl Node {
         let echo = Arc::new(Echo::default());
         let services = Services::default().with(ServiceId::CONTROL, echo.clone());
         let keys: Arc<Keyring> = key(secret).into();
+        let pool = Pool::new(id, keys.clone(), network.clone(), entropy.clone());
         let options = ListenerOptions {
             node: id,
             keys: keys.clone(),
             address,
             services,
             memory_bytes: ListenerOptions::MEMORY_BYTES,
+            links: pool.links(),
         };
-        let listener = Listener::start(options, &*network, entropy.clone()).await.unwrap();
-        Self { id, pool: Pool::new(id, keys.clone(), network, entropy), keys, listener, echo }
+        let listener = Listener::start(options, &*network, entropy).await.unwrap();
+        Self { id, pool, keys, listener, echo }
     }
 
     pub async fn tcp_at(id: NodeId, address: SocketAddr, secret: &[u8; 32]) -> Self {

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 fn waiting() -> QueuedProposal {
     let renewal = Operation::RenewSession { id: SessionId(7), write_watermark: 1, read_watermark: LogIndex(2) };
     let operations = Arc::new(EncodedOperations::encode(&[renewal]).unwrap());
-    QueuedProposal { origin: Origin::NoSession, operations, reply: oneshot::channel().0 }
+    QueuedProposal::new(Origin::NoSession, operations, oneshot::channel().0)
 }
 
 /// Returns the size of a batch that starts with one proposal while `callers` other tasks are about to submit.
