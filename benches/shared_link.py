@@ -112,7 +112,9 @@ def rebuild(home):
     shutil.rmtree(old["path"])
     wait_until("the drive has failed", lambda: cairn("status")["verdict"]["failed_drives"])
     (home / "new").mkdir()
-    cairn(f"drive replace {old['id']} {home / 'new'}")
+    # The node may be reopening its log, which was on that drive too.
+    replace = inside(1, PROGRAM, "drive", "replace", old["id"], home / "new", *ENDPOINT)
+    wait_until("the drive is replaced", lambda: run(*replace, env=ENV, codes=[0, 1]).returncode == 0)
     rebuilt = lambda: cairn("status")["repair"]["bytes_rebuilt"]
     wait_until("the rebuild begins", rebuilt)
     before, started = rebuilt(), time.monotonic()

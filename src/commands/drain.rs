@@ -215,9 +215,13 @@ mod tests {
             survives_nodes_after: 0,
         };
         let text = render_plan(&plan);
-        for expected in
-            ["disk-3", "1200 chunks (3.0 GiB) will move to 6 other", "about 60 s", "space: 40.0 GiB", "of 0 afterwards"]
-        {
+        for expected in [
+            "disk-3",
+            "1200 chunks (3.0 GiB) will move to 6 other",
+            "about 60 s",
+            "space: 40.0 GiB",
+            "of no node afterwards",
+        ] {
             assert!(text.contains(expected), "{expected:?} is missing in: {text}");
         }
         let standalone = render_plan(&DrainPlan { survives_nodes_now: 0, ..plan.clone() });

@@ -33,13 +33,16 @@ use crate::network::BoxStream;
 const SEND_BUFFER_BYTES_MIN: u64 = 64 * KIB;
 const SEND_BUFFER_BYTES_MAX: u64 = 256 * KIB;
 
-/// A turn counts as two buffers, because the end of the previous message is still in the network when it begins.
-const BUFFERS_PER_TURN: u64 = 2;
-
 /// A link with a longer round trip is left to TCP, because such small buffers could not fill it.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(2);
 
-const WINDOW_BYTES_MIN: u64 = BUFFERS_PER_TURN * SEND_BUFFER_BYTES_MIN;
+/// A link whose round trip has grown beyond this is left to TCP too. This node's own windows to many peers can cause less.
+const GROWN_ROUND_TRIP_MAX: Duration = Duration::from_millis(20);
+
+/// The send buffer of a connection that has taken turns, once its link is left to TCP. The kernel no longer sizes it, but may grant less.
+const SEND_BUFFER_BYTES_LONG: usize = 4 << 20;
+
+const WINDOW_BYTES_MIN: u64 = 2 * SEND_BUFFER_BYTES_MIN;
 
 /// The round trip counts as having grown if all calls of this period were slow.
 const ROUND_TRIP_PERIOD: Duration = Duration::from_secs(2);
@@ -61,7 +64,7 @@ pub struct Links(Arc<Mutex<BTreeMap<NodeId, Link>>>);
 #[derive(Debug)]
 struct Link {
     queue: BulkQueue,
-    /// Whether any call has taken at most [`ROUND_TRIP_MAX`].
+    /// Whether a call has taken at most [`ROUND_TRIP_MAX`], and the round trip has not grown far beyond that since.
     is_short: bool,
     /// Since when the window has been at its minimum, and the fastest call since then.
     narrow_period: Option<(Instant, Duration)>,
@@ -113,6 +116,7 @@ impl Link {
         *fastest = duration.min(*fastest);
         if since.elapsed() >= ROUND_TRIP_PERIOD {
             self.queue.reset_latency(fastest.saturating_sub(OWN_DELAY));
+            self.is_short &= *fastest <= GROWN_ROUND_TRIP_MAX;
             self.narrow_period = None;
         }
     }
@@ -134,6 +138,7 @@ pub(crate) struct Pacer {
     peer: NodeId,
     class: Class,
     next_message: NextMessage,
+    is_buffer_limited: bool,
     /// The message that is being written, if it needs a turn.
     message: Option<BulkMessage>,
 }
@@ -161,7 +166,7 @@ fn stall_timeout(link: &BulkQueue) -> Duration {
 
 impl Pacer {
     pub(crate) fn new(links: Links, peer: NodeId, class: Class, next_message: NextMessage) -> Self {
-        Self { links, peer, class, next_message, message: None }
+        Self { links, peer, class, next_message, is_buffer_limited: false, message: None }
     }
 
     /// Call this before each write.
@@ -169,6 +174,11 @@ impl Pacer {
         let announced = self.next_message.0.lock().take();
         if let Some(bytes) = announced {
             self.begin_message(stream, bytes)?;
+        }
+        // This also ends the turns of a message that has begun, which lets the next one in the queue do the same.
+        if self.is_buffer_limited && self.links.short_link(self.peer).is_none() {
+            (self.message, self.is_buffer_limited) = (None, false);
+            stream.limit_send_buffer(SEND_BUFFER_BYTES_LONG)?;
         }
         if let Some(message) = &mut self.message
             && let Turn::Waiting(admission) = &mut message.turn
@@ -186,11 +196,13 @@ impl Pacer {
             return Ok(());
         }
         let Some(link) = self.links.short_link(self.peer) else { return Ok(()) };
-        let buffer_bytes = (link.window_bytes() / BUFFERS_PER_TURN).min(SEND_BUFFER_BYTES_MAX);
+        // A buffer is only half of the window, because the end of the previous message is still in the network when a turn begins.
+        let buffer_bytes = (link.window_bytes() / 2).min(SEND_BUFFER_BYTES_MAX);
         if !stream.limit_send_buffer(buffer_bytes as usize)? {
             return Ok(());
         }
-        let place = link.place(size, BUFFERS_PER_TURN * buffer_bytes);
+        self.is_buffer_limited = true;
+        let place = link.place(size, buffer_bytes + SEND_BUFFER_BYTES_MIN);
         let turn = Turn::Waiting(place.clone().admit().boxed());
         self.message = Some(BulkMessage { link, place, bytes, buffer_bytes, written_bytes: 0, turn });
         Ok(())

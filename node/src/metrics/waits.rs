@@ -14,8 +14,7 @@ impl EncodeMetric for Histograms {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         for queue in Queue::ALL {
             let waits = waits::read(queue);
-            // The encoder writes the largest number as `+Inf`.
-            let bounds = BOUNDS_MICROS.into_iter().map(|micros| micros as f64 / 1e6).chain([f64::MAX]);
+            let bounds = BOUNDS_MICROS.into_iter().map(|micros| micros as f64 / 1e6).chain([f64::INFINITY]);
             let buckets: Vec<(f64, u64)> = bounds.zip(waits.counts).collect();
             let (sum, count) = (waits.total.as_secs_f64(), waits.counts.iter().sum());
             let labels = [("queue", queue.name())];

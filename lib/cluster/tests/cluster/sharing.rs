@@ -85,6 +85,14 @@ impl Cluster {
         let drives = (1..=DRIVES as u64).map(|id| RemoteDrive::new(pool.clone(), OWNER, DriveId(id))).collect();
         Peer { pool, drives, _listener: listener }
     }
+
+    /// Runs until it is dropped.
+    async fn gossip_with(&self, peer: &Peer) {
+        loop {
+            echo(&self.owner_pool, peer.pool.node(), Class::Control).await;
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
 }
 
 impl Peer {
@@ -218,12 +226,6 @@ async fn link_whose_round_trip_grows_is_filled_again() {
         peer.write_large(DRIVES, 0..DRIVES).await;
         cluster.network.set_rate(machine(100), 50 * MIB);
         cluster.network.set_latency(machine(100), machine(1), Duration::from_millis(latency_ms));
-        let gossip = async {
-            loop {
-                echo(&cluster.owner_pool, peer.pool.node(), Class::Control).await;
-                sleep(Duration::from_millis(200)).await;
-            }
-        };
         let reads = async {
             let started = Instant::now();
             while started.elapsed() < Duration::from_secs(12) {
@@ -233,8 +235,22 @@ async fn link_whose_round_trip_grows_is_filled_again() {
         };
         let time = tokio::select! {
             time = reads => time,
-            () = gossip => unreachable!(),
+            () = cluster.gossip_with(&peer) => unreachable!(),
         };
         assert!(time < Duration::from_secs(3), "{latency_ms} ms: {time:?} instead of 2 s");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_messages_stop_taking_turns_when_the_link_has_become_long() {
+    let cluster = Cluster::start().await;
+    let peer = cluster.add_peer(1).await;
+    peer.write_large(DRIVES, 0..DRIVES).await;
+    cluster.network.set_rate(machine(100), 50 * MIB);
+    cluster.network.set_latency(machine(100), machine(1), Duration::from_millis(50));
+    let time = tokio::select! {
+        time = time(peer.read_large(60)) => time,
+        () = cluster.gossip_with(&peer) => unreachable!(),
+    };
+    assert!(time < Duration::from_secs(7), "{time:?} instead of two periods of 2 s, and 2.4 s at the link's rate");
 }

@@ -173,7 +173,7 @@ fn release(holder: &SpaceHolder) -> String {
         ),
         HolderKind::History if holder.window_seconds == 0 => format!(
             "The history of bucket {bucket} holds {size}, and is being released, because its window is 0. When `cairn du {bucket}` shows \
-             no more history, protect the bucket again by setting its --window and --guaranteed with `cairn bucket history`."
+             no more history, protect the bucket again, for example with `cairn bucket history {bucket} --window 7d --guaranteed 7d`."
         ),
         // A lower guarantee alone releases history only while space is short. A window of zero has the same effect in every state.
         HolderKind::GuaranteedHistory | HolderKind::History => format!(

@@ -19,6 +19,9 @@ use super::World;
 /// The most bytes in flight in one direction before the writer blocks, unless it has set its own limit.
 const PIPE_BYTES: usize = 256 * 1024;
 
+/// With a limited rate, a write arrives in pieces of this size, so that the writer can continue before all of it has arrived.
+const PACKET_BYTES: usize = 8 * 1024;
+
 #[derive(Debug)]
 pub(super) struct Link {
     world: Arc<World>,
@@ -172,6 +175,9 @@ impl AsyncWrite for End {
         if taken == 0 && !bytes.is_empty() {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
+        }
+        if world.state.lock().rates.contains_key(&self.link.machines[self.out]) {
+            taken = taken.min(PACKET_BYTES);
         }
         if let Some(allowance) = &mut pipe.allowance {
             if *allowance == 0 {
