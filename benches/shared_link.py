@@ -4,7 +4,7 @@
 
 QUEUE is how much each link buffers before it drops packets: `5ms` by default. The cases are alone, uploads, downloads and rebuild.
 Each node has two drives, and its own network namespace. The clients run in that of the first node, so only the traffic between the
-nodes is limited. Exits with 1 if a request fails or an election occurs.
+nodes is limited. Exits with 1 if a request fails or an election occurs while the small requests run.
 """
 
 import contextlib
@@ -85,7 +85,7 @@ def dropped_packets():
 
 def measure(case):
     """Runs the two small loads, one after the other."""
-    dropped = dropped_packets()
+    dropped, term = dropped_packets(), cairn("raft status")["term"]
     figures = []
     for name, load in [("GET", "get --objects 20 --rate 40"), ("PUT", "put --rate 20")]:
         result = cairn(f"bench {load} --size 64KiB --duration {SECONDS}s --quiet")
@@ -93,6 +93,7 @@ def measure(case):
         figures.append(f"{name} p50 {latency['p50_ms']:6.1f} p99 {latency['p99_ms']:6.1f} ms;")
     bottlenecks = " ".join(node.get("bottleneck") or "-" for node in cairn("top")["nodes"])
     print(f"{case:10}", *figures, f"{dropped_packets() - dropped} packets dropped; bottlenecks: {bottlenecks}", flush=True)
+    assert cairn("raft status")["term"] == term, "there was an election"
 
 
 def beside(case, load):
@@ -110,11 +111,11 @@ def rebuild(home):
     cairn("bench put --size 10MiB --concurrency 20 --objects 150 --duration 1h --timeout 120s --keep --quiet")
     old = next(drive for drive in cairn("status")["drives"] if drive["path"].endswith("drive-1b"))
     shutil.rmtree(old["path"])
-    wait_until("the drive has failed", lambda: cairn("status")["verdict"]["failed_drives"])
+    # The node's log was on that drive too. The next write makes it reopen its log, which interrupts it for some seconds.
+    run(*inside(1, PROGRAM, *"bench put --objects 1 --quiet".split(), *ENDPOINT), env=ENV, codes=[0, 1])
+    wait_until("the node serves again", lambda: run(*inside(1, PROGRAM, "status", *ENDPOINT), env=ENV, codes=range(4)).returncode == 3)
     (home / "new").mkdir()
-    # The node may be reopening its log, which was on that drive too.
-    replace = inside(1, PROGRAM, "drive", "replace", old["id"], home / "new", *ENDPOINT)
-    wait_until("the drive is replaced", lambda: run(*replace, env=ENV, codes=[0, 1]).returncode == 0)
+    cairn(f"drive replace {old['id']} {home / 'new'}")
     rebuilt = lambda: cairn("status")["repair"]["bytes_rebuilt"]
     wait_until("the rebuild begins", rebuilt)
     before, started = rebuilt(), time.monotonic()
@@ -126,7 +127,6 @@ with contextlib.ExitStack() as stack:
     home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
     connect(stack)
     start_cluster(stack, home)
-    term = cairn("raft status")["term"]
     for case in CASES:
         match case:
             case "alone":
@@ -139,4 +139,3 @@ with contextlib.ExitStack() as stack:
                 rebuild(home)
             case _:
                 sys.exit(f"unknown case {case}")
-        assert cairn("raft status")["term"] == term, "there was an election"
