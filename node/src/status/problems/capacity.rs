@@ -171,19 +171,7 @@ fn release(holder: &SpaceHolder) -> String {
             "Unfinished uploads to bucket {bucket} hold {size}. List them with `aws s3api list-multipart-uploads --bucket {bucket}`, and \
              end those that will not be completed with `aws s3api abort-multipart-upload`."
         ),
-        HolderKind::History if holder.window_seconds == 0 => format!(
-            "The history of bucket {bucket} holds {size}, and is being released, because its window is 0. When `cairn du {bucket}` shows \
-             no more history, protect the bucket again, for example with `cairn bucket history {bucket} --window 7d --guaranteed 7d`."
-        ),
-        // A lower guarantee alone releases history only while space is short. A window of zero has the same effect in every state.
-        HolderKind::GuaranteedHistory | HolderKind::History => format!(
-            "The history of bucket {bucket} holds {size}, and deleting objects only adds to it. To discard ALL of it, run `cairn bucket \
-             history {bucket} --window 0s --guaranteed 0s`. It cannot be read or restored afterwards, and the bucket keeps no new \
-             history. {SHARED_DATA_STAYS} When `cairn du {bucket}` shows no more history, protect the bucket again with `cairn bucket \
-             history {bucket} --window {} --guaranteed {}`.",
-            duration::exact(holder.window_seconds),
-            duration::exact(holder.guaranteed_seconds)
-        ),
+        HolderKind::GuaranteedHistory | HolderKind::History => release_history(holder),
         HolderKind::Snapshots => format!(
             "The snapshots and the history of bucket {bucket} hold {size}. A snapshot keeps the objects of its time that have since been \
              deleted or overwritten. List the snapshots with `cairn snapshot ls {bucket}`, and delete one that you no longer need with \
@@ -195,19 +183,7 @@ fn release(holder: &SpaceHolder) -> String {
             "The deleted bucket {bucket} holds {size}. Run `cairn bucket purge-history {bucket} --deleted --id {bucket_id}`, after which neither it nor \
              its snapshots can be brought back. {SHARED_DATA_STAYS}"
         ),
-        HolderKind::PairedHistory => format!(
-            "Bucket {bucket} keeps {size} of deleted and overwritten data for the pairing with another site. At a primary, it \
-             is released when the standby has caught up. At a standby, or a former one, shorten the time for which it is kept, for example \
-             with `cairn standby set --keep 1d`. Older deletions, also those of an intruder, can then no longer be undone.{}",
-            match holder.window_seconds {
-                0 => String::new(),
-                window => format!(
-                    " That frees nothing that the bucket's own window of {} also keeps, which can be shortened only at the primary, for \
-                     both sites.",
-                    duration::exact(window)
-                ),
-            }
-        ),
+        HolderKind::PairedHistory => release_paired_history(holder),
         HolderKind::BackupWindow => format!(
             "{size} of deleted data is kept so that the external backup can be restored to earlier times. If it stays, enable the \
              backup again with a shorter --window (see `cairn backup enable --help`). Older times can then no longer be restored. The \
@@ -226,4 +202,40 @@ fn release(holder: &SpaceHolder) -> String {
         ),
         HolderKind::Other => format!("`cairn du` shows what holds {size}."),
     }
+}
+
+fn release_history(holder: &SpaceHolder) -> String {
+    let (bucket, size) = (&holder.bucket, bytes(holder.bytes));
+    if holder.window_seconds == 0 {
+        return format!(
+            "The history of bucket {bucket} holds {size}, and is being released, because its window is 0. When `cairn du {bucket}` shows \
+             no more history, protect the bucket again, for example with `cairn bucket history {bucket} --window 7d --guaranteed 7d`."
+        );
+    }
+    // A lower guarantee alone releases history only while space is short. A window of zero has the same effect in every state.
+    format!(
+        "The history of bucket {bucket} holds {size}, and deleting objects only adds to it. To discard ALL of it, run `cairn bucket \
+         history {bucket} --window 0s --guaranteed 0s`. It cannot be read or restored afterwards, and the bucket keeps no new \
+         history. {SHARED_DATA_STAYS} When `cairn du {bucket}` shows no more history, protect the bucket again with `cairn bucket \
+         history {bucket} --window {} --guaranteed {}`.",
+        duration::exact(holder.window_seconds),
+        duration::exact(holder.guaranteed_seconds)
+    )
+}
+
+fn release_paired_history(holder: &SpaceHolder) -> String {
+    let mut step = format!(
+        "Bucket {} keeps {} of deleted and overwritten data for the pairing with another site. At a primary, it is released when the \
+         standby has caught up. At a standby, or a former one, shorten the time for which it is kept, for example with `cairn standby \
+         set --keep 1d`. Older deletions, also those of an intruder, can then no longer be undone.",
+        holder.bucket,
+        bytes(holder.bytes)
+    );
+    if holder.window_seconds > 0 {
+        step += &format!(
+            " That frees nothing that the bucket's own window of {} also keeps, which can be shortened only at the primary, for both sites.",
+            duration::exact(holder.window_seconds)
+        );
+    }
+    step
 }
