@@ -57,6 +57,7 @@ pub fn read(rows: &impl RowSource, now: WallTime) -> Result<Option<StandbyStatus
             None => None,
         },
         owner_only: Vec::new(),
+        two_primaries: is_paired && report.has_two_primaries.is_some(),
     };
     for (_, row) in BucketRow::all(rows)? {
         if row.is_owner_only.is_some() {

@@ -180,23 +180,26 @@ impl Standby {
             }
         } else if (site.state.role, peer.state.role) == (SiteRole::Primary, SiteRole::Primary) {
             // The other site has seen this site's higher term in the request, and has not stepped down.
-            self.report_problem(
-                "the other site is still a primary, because it has ended the pairing or cannot write its log. Send clients to only \
-                 one of the sites. If it has ended the pairing, run `cairn standby rm` here",
-            )
-            .await?;
+            let problem = "the other site is still a primary, because it has ended the pairing or cannot write its log";
+            let has_two_primaries = self.has_version_13().then_some(true);
+            let report = SyncReport { problem: Some(problem.to_owned()), has_two_primaries, ..before.clone() };
+            if report != before {
+                tracing::warn!("{problem}; send clients to only one of the sites");
+                self.change([StandbyChange::Report(report)]).await?;
+            }
         } else if site.state.role.sends() && peer.state.role == SiteRole::Fenced {
             let problem = Some("the other site is fenced, and its status says what to do".to_owned());
             let is_current = peer.state.term == site.state.term && self.has_version_13();
             let rolled_back = peer.rolled_back.filter(|_| is_current).map(RolledBack::reversed);
-            let report = SyncReport { problem, rolled_back, ..before.clone() };
+            let report = SyncReport { problem, rolled_back, has_two_primaries: None, ..before.clone() };
             if report != before {
                 self.change([StandbyChange::Report(report)]).await?;
             }
         } else if site.state.role.sends() && peer.state.role.receives() && site.tokens.agree_with(&peer.tokens) {
             let synced = WallTime(self.deps.clock.wall().0.saturating_sub(peer.lag_ms));
             let problem = peer.problem.as_deref().map(shorten);
-            if synced.0.abs_diff(before.synced.0) >= LAG_STEP_MS || problem != before.problem {
+            let has_changed = problem != before.problem || before.has_two_primaries.is_some();
+            if has_changed || synced.0.abs_diff(before.synced.0) >= LAG_STEP_MS {
                 self.change([StandbyChange::Report(SyncReport::new(synced, peer.is_first_copy, problem))]).await?;
             }
         }

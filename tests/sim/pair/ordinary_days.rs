@@ -425,7 +425,8 @@ fn site_whose_standby_has_left_by_force_is_told_how_to_end_the_pairing() {
             if is_promoted_again {
                 pair.run(A, "promote", json!({ "force": true })).await.unwrap();
                 wait(10).await;
-                assert!(pair.sites[A].status().await.problem.unwrap().contains("run `cairn standby rm` here"));
+                assert!(pair.has_lapse(A).await, "two primaries are a warning at once");
+                assert!(remedy(&pair.sites[A].status().await).unwrap().contains("run `cairn standby rm` here"));
             }
             pair.run(A, "remove", json!({ "force": !is_promoted_again })).await.unwrap();
             wait(400).await;

@@ -60,6 +60,9 @@ pub struct StandbyStatus {
     /// The buckets that serve only their owner, because they have the other site's new access settings, but older objects.
     #[serde(default)]
     pub owner_only: Vec<String>,
+    /// Whether the other site was a primary too when it last responded, so that the sites may accept different writes.
+    #[serde(default)]
+    pub two_primaries: bool,
 }
 
 /// One site of a pair.

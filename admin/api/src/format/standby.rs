@@ -29,6 +29,9 @@ pub fn summary(status: &StandbyStatus) -> String {
     }
     match status.role {
         StandbyRole::Inviting => format!("this site waits for {peer} to follow it"),
+        StandbyRole::Primary if status.two_primaries => {
+            format!("both this site and {peer} are primaries, and neither copies the other's writes")
+        }
         StandbyRole::Primary => format!("this site is the primary; its standby {peer} {lag}"),
         StandbyRole::Stopped => format!("this site has stopped its writes, so that {peer} can become the primary"),
         StandbyRole::Standby => format!("this site is the standby of {peer}, and {lag}"),
@@ -49,6 +52,10 @@ pub fn old_permissions(status: &StandbyStatus) -> String {
 /// What an operator must do, if the pair or one of its buckets needs a decision.
 pub fn remedy(status: &StandbyStatus) -> Option<String> {
     let text = match (status.role, status.rolled_back) {
+        (StandbyRole::Primary, _) if status.two_primaries => {
+            "Send clients to only one of the sites. If the other site has ended the pairing, run `cairn standby rm` here. \
+             Otherwise, run `cairn status` there to see why it cannot write its log."
+        }
         (StandbyRole::Fenced, Some(RolledBackSite::This)) => {
             "Run `cairn standby follow` to make this site the standby."
         }

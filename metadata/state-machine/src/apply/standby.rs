@@ -106,7 +106,7 @@ fn change_role(
             site.forced = Some(context.index);
         }
         let permissions_synced = peer.report.permissions_synced.filter(|_| !state.role.sends());
-        let report = SyncReport { permissions_synced, rolled_back: None, ..peer.report };
+        let report = SyncReport { permissions_synced, rolled_back: None, has_two_primaries: None, ..peer.report };
         rows.put(&(), PeerRow { report, ..peer })?;
     }
     store(rows, site)

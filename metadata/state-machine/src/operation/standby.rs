@@ -363,7 +363,8 @@ impl Operation {
 
 impl StandbyChange {
     pub(super) fn is_new_in_version_13(&self) -> bool {
-        matches!(self, Self::Report(report) if report.permissions_synced.is_some() || report.rolled_back.is_some())
+        let Self::Report(report) = self else { return false };
+        report.permissions_synced.is_some() || report.rolled_back.is_some() || report.has_two_primaries.is_some()
     }
 
     pub(super) fn describe(&self) -> (&'static str, String) {

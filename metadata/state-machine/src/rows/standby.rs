@@ -273,11 +273,14 @@ pub struct SyncReport {
     /// Why the standby cannot follow, if a rollback is the reason, from version 13. It is removed when this site's role changes.
     #[n(4)]
     pub rolled_back: Option<RolledBack>,
+    /// Set while both sites accept writes, according to the other site's last response. From version 13.
+    #[n(5)]
+    pub has_two_primaries: Option<bool>,
 }
 
 impl SyncReport {
     pub fn new(synced: WallTime, is_first_copy: bool, problem: Option<String>) -> Self {
-        Self { synced, is_first_copy, problem, permissions_synced: None, rolled_back: None }
+        Self { synced, is_first_copy, problem, permissions_synced: None, rolled_back: None, has_two_primaries: None }
     }
 
     /// The age of the permissions that this site enforces, unless it is the primary.

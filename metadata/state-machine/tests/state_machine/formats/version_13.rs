@@ -104,6 +104,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         rolled_back: Some(RolledBack::Other),
         ..SyncReport::new(WallTime(1), false, None)
     };
+    let two_primaries = SyncReport { has_two_primaries: Some(true), ..SyncReport::new(WallTime(1), false, None) };
     vec![
         (
             "receive_permissions",
@@ -111,6 +112,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ),
         ("receive_event_gap", Operation::Receive(fence, Received::MissedEvents(BUCKET))),
         ("standby_report_rollback", Operation::Standby(Box::new(StandbyChange::Report(report)))),
+        ("standby_report_two_primaries", Operation::Standby(Box::new(StandbyChange::Report(two_primaries)))),
         ("add_restricted_key", add_key.into()),
         ("replace_credential_salt", Operation::ReplaceCredentialSalt([7; 32].into())),
         ("record_request", Operation::RecordRequest("ClearDrive".into(), "requested a reset".into())),
