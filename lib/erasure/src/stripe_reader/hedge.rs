@@ -68,7 +68,8 @@ impl StripeReader {
         while let Poll::Ready(Some((at, fetched))) = futures::poll!(fetches.next()) {
             outcomes[at] = fetched.into();
         }
-        let (mut hedge, mut hedge_at) = (None, started + self.hedge_policy.hedge_delay(bytes));
+        let delay_from = |start: Instant| start..start + self.hedge_policy.hedge_delay(bytes);
+        let (mut hedge, mut delay) = (None, delay_from(started));
         // A hedge decodes without the chunks whose reads are pending. If it fails, another attempt can succeed only after one of
         // those reads has finished, so remember how many were pending.
         let (mut pending_at_hedge, mut recorded) = (usize::MAX, false);
@@ -100,22 +101,22 @@ impl StripeReader {
                     fetches.extend(skipped.drain(..).map(|at| self.run(stripe, at, runs[at].clone())));
                 }
                 () = async { turn.as_mut().expect("guarded by is_some").await }, if turn.is_some() => {
-                    (turn, hedge_at) = (None, Instant::now() + self.hedge_policy.hedge_delay(bytes));
+                    (turn, delay) = (None, delay_from(Instant::now()));
                 }
-                () = sleep_until(hedge_at), if turn.is_none() && hedge.is_none() && pending < pending_at_hedge => {
+                () = sleep_until(delay.end), if turn.is_none() && hedge.is_none() && pending < pending_at_hedge => {
                     let late = || runs.iter().zip(&outcomes).filter(|(_, outcome)| matches!(outcome, Outcome::Pending));
-                    if !recorded {
-                        recorded = true;
-                        let elapsed = started.elapsed();
-                        for (run, _) in late().filter(|(run, _)| !is_avoided(avoided, run)) {
-                            self.hedge_policy.record_late(drive_of(stripe, run), run.range.len(), elapsed);
+                    for (run, _) in late().filter(|(run, _)| !is_avoided(avoided, run)) {
+                        if !recorded {
+                            self.hedge_policy.record_unfinished(drive_of(stripe, run), run.range.len(), started.elapsed());
                         }
+                        self.hedge_policy.record_late(drive_of(stripe, run), delay.start);
                     }
+                    recorded = true;
                     let waiting = late().fold(0, |all, (run, _)| all | 1 << run.position);
                     if self.hedge_policy.avoided(stripe, 0) & waiting == waiting || self.hedge_policy.try_take_token() {
                         (hedge, pending_at_hedge) = (start_hedge(&outcomes), pending);
                     }
-                    hedge_at = Instant::now() + self.hedge_policy.hedge_delay(bytes);
+                    delay = delay_from(Instant::now());
                 }
             }
         }

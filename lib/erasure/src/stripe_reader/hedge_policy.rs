@@ -3,7 +3,7 @@
 //! ```text
 //! each drive's recent p95 -> twice the median over all drives -> hedge delay: a slower read is late
 //!
-//! normal --late several times in a row--> avoided: bypassed for a period, then probed by one read
+//! normal --late for several delays------> avoided: bypassed for a period, then probed by one read
 //!    ^                                       |  ^
 //!    +------------ responds in time ---------+  +--- late again: the period doubles
 //! ```
@@ -46,7 +46,7 @@ const RESPONSES_PER_TOKEN: u64 = 16;
 
 const TOKENS_MAX: u64 = 32;
 
-/// A drive is avoided after this many consecutive late reads.
+/// A drive is avoided after it has been late for this many hedge delays, without a response in time.
 const LATE_MAX: u32 = 5;
 
 /// The initial and maximum period for which a drive is avoided.
@@ -74,6 +74,8 @@ struct DriveLatency {
 #[derive(Debug, Default)]
 struct SlowState {
     late_in_a_row: u32,
+    /// When `late_in_a_row` was last raised.
+    last_late: Option<Instant>,
     avoided: Option<Avoidance>,
 }
 
@@ -164,18 +166,29 @@ impl HedgePolicy {
         }
     }
 
-    /// Records a late read. It may be cancelled before it finishes, so the time so far is used as its latency.
-    pub fn record_late(&self, drive: DriveId, bytes: usize, latency: Duration) {
+    /// Records the time so far of a read that has become late, because it may be cancelled before it finishes.
+    pub fn record_unfinished(&self, drive: DriveId, bytes: usize, latency: Duration) {
+        self.of(drive).latency[size_class(bytes)].record(latency);
+    }
+
+    /// Records that a read has waited for a whole hedge delay, which began at `since`.
+    ///
+    /// Delays that overlap count once. Reads that queue at a hard disk are all late together, but decoding around a disk that is
+    /// only busy for a moment would make the queues of all others longer.
+    pub fn record_late(&self, drive: DriveId, since: Instant) {
         let stats = self.of(drive);
-        stats.latency[size_class(bytes)].record(latency);
         let mut state = stats.state();
+        if state.last_late.is_some_and(|last| since < last) {
+            return;
+        }
+        state.last_late = Some(Instant::now());
         state.late_in_a_row += 1;
         let period = match state.avoided {
             Some(Avoidance { period, .. }) => (period * 2).min(AVOID_PERIOD_MAX),
             None if state.late_in_a_row < LATE_MAX => return,
             None => {
                 self.avoided.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(%drive, latency = ?latency, "drive is repeatedly slow; its data is temporarily reconstructed from other drives");
+                tracing::warn!(%drive, latency = ?since.elapsed(), "drive is repeatedly slow; its data is temporarily reconstructed from other drives");
                 AVOID_PERIOD_INITIAL
             }
         };
@@ -247,15 +260,15 @@ mod tests {
     async fn slow_drive_is_avoided_and_probed_periodically() {
         let (policy, stripe) = (HedgePolicy::default(), stripe());
         for _ in 1..LATE_MAX {
-            policy.record_late(DriveId(2), 4096, HEDGE_DELAY_INITIAL);
+            policy.record_late(DriveId(2), Instant::now());
         }
         assert_eq!(policy.avoided(&stripe, 0), 0);
-        policy.record_late(DriveId(2), 4096, HEDGE_DELAY_INITIAL);
+        policy.record_late(DriveId(2), Instant::now());
         assert_eq!(policy.avoided(&stripe, 0b100), 0b100);
         tokio::time::advance(AVOID_PERIOD_INITIAL).await;
         assert_eq!(policy.avoided(&stripe, 0b100), 0, "one read probes the drive");
         assert_eq!(policy.avoided(&stripe, 0b100), 0b100, "other reads still avoid it");
-        policy.record_late(DriveId(2), 4096, HEDGE_DELAY_INITIAL);
+        policy.record_late(DriveId(2), Instant::now());
         tokio::time::advance(AVOID_PERIOD_INITIAL).await;
         assert_eq!(policy.avoided(&stripe, 0b100), 0b100, "the period doubles");
         policy.record_response(DriveId(2), 4096, Duration::from_millis(1));
@@ -263,10 +276,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn reads_that_are_late_together_count_once() {
+        let (policy, since) = (HedgePolicy::default(), Instant::now());
+        tokio::time::advance(HEDGE_DELAY_INITIAL).await;
+        (0..100).for_each(|_| policy.record_late(DriveId(2), since));
+        assert_eq!(policy.avoided(&stripe(), 0), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn at_most_m_drives_are_avoided() {
         let (policy, stripe) = (HedgePolicy::default(), stripe());
         for drive in 0..3 {
-            (0..LATE_MAX).for_each(|_| policy.record_late(DriveId(drive), 4096, HEDGE_DELAY_INITIAL));
+            (0..LATE_MAX).for_each(|_| policy.record_late(DriveId(drive), Instant::now()));
             assert_eq!(policy.avoided(&stripe, 0).count_ones(), [1, 2, 0][drive as usize]);
         }
     }
