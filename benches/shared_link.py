@@ -1,8 +1,8 @@
-"""Small requests beside large transfers, on three nodes whose links carry 400 Mbit/s. It needs root, and iproute2.
+"""Small requests beside large transfers, on three nodes whose links carry 400 Mbit/s. It needs root, iproute2 and wrk.
 
     target/tmp/clients/venv/bin/python -B benches/shared_link.py target/release/cairn [QUEUE [CASE ...]]
 
-QUEUE is how much each link buffers before it drops packets: `5ms` by default. The cases are alone, uploads, downloads and rebuild.
+QUEUE is how much each link buffers before it drops packets: `5ms` by default. The cases are alone, uploads, downloads, flood, connections and rebuild.
 Each node has two drives, and its own network namespace. The clients run in that of the first node, so only the traffic between the
 nodes is limited. Exits with 1 if a request fails or an election occurs while the small requests run.
 """
@@ -10,6 +10,7 @@ nodes is limited. Exits with 1 if a request fails or an election occurs while th
 import contextlib
 import json
 import os
+import resource
 import shutil
 import subprocess
 import sys
@@ -22,7 +23,7 @@ from nodes import ROOT_VARIABLES, run, wait_until
 
 PROGRAM = os.path.abspath(sys.argv[1])
 QUEUE = sys.argv[2] if len(sys.argv) > 2 else "5ms"
-CASES = sys.argv[3:] or ["alone", "uploads", "downloads", "rebuild"]
+CASES = sys.argv[3:] or ["alone", "uploads", "downloads", "flood", "connections", "rebuild"]
 NODES = [1, 2, 3]
 SECONDS = 10
 ENV = os.environ | ROOT_VARIABLES | {"CAIRN_MEMORY": "8GiB"}
@@ -107,6 +108,32 @@ def beside(case, load):
         print(f"{'':10} the {case} reached {result['operations_per_second'] * 10:.1f} MiB/s", flush=True)
 
 
+def flood():
+    """Large uploads beside a client that cuts its data into small objects, and sends as many as it can."""
+    options = f"--duration {2 * SECONDS}s --timeout 120s --keep --quiet"
+    with running(1, *f"bench put --size 10MiB --concurrency 20 {options} --json".split(), *ENDPOINT, stdout=subprocess.PIPE) as large:
+        small_rate = cairn(f"bench put --size 64KiB --concurrency 512 {options}")["operations_per_second"] / 16
+        result = json.load(large.stdout)
+        assert large.wait() == 0, result
+    print(f"{'flood':10} small objects reached {small_rate:.1f} MiB/s, and the uploads {result['operations_per_second'] * 10:.1f} MiB/s", flush=True)
+
+
+def connections():
+    """Small writes through another node, while 4,000 connections keep the leader busy with requests that it refuses."""
+    before = cairn("raft status")
+    (host,) = [member["address"].split(":")[0] for member in before["members"] if member["role"] == "leader"]
+    leader = int(host.split(".")[-1])
+    other = leader % len(NODES) + 1
+    resource.setrlimit(resource.RLIMIT_NOFILE, (8192, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    with subprocess.Popen(inside(leader, *f"wrk -t1 -c4000 -d{SECONDS + 4}s http://{host}:9000/bucket/key".split()), stdout=subprocess.DEVNULL) as load:
+        time.sleep(3)
+        line = f"bench put --size 1KiB --rate 20 --duration {SECONDS}s --keep --quiet --json --endpoint http://10.9.0.{other}:9000"
+        latency = json.loads(run(*inside(other, PROGRAM, *line.split()), env=ENV).stdout)["by_operation"]["put"]
+        assert load.wait() == 0
+    print(f"connections at the leader: PUT p50 {latency['p50_ms']:6.1f} p99 {latency['p99_ms']:6.1f} ms", flush=True)
+    assert cairn("raft status")["term"] == before["term"], "there was an election"
+
+
 def rebuild(home):
     cairn("bench put --size 10MiB --concurrency 20 --objects 150 --duration 1h --timeout 120s --keep --quiet")
     old = next(drive for drive in cairn("status")["drives"] if drive["path"].endswith("drive-1b"))
@@ -135,6 +162,10 @@ with contextlib.ExitStack() as stack:
                 beside(case, "put")
             case "downloads":
                 beside(case, "get --objects 20")
+            case "flood":
+                flood()
+            case "connections":
+                connections()
             case "rebuild":
                 rebuild(home)
             case _:

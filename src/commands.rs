@@ -53,7 +53,6 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{ExitCode, Termination};
-use std::time::Duration;
 
 use cairn_node::config::node::NodeConfig;
 use clap::{FromArgMatches as _, Parser, Subcommand};
@@ -61,9 +60,6 @@ use tokio::runtime::Builder;
 
 use crate::connection::ConnectionArgs;
 use crate::{dev, logging};
-
-/// How long a stopping server waits for threads that are blocked on disk I/O. A hung disk may block one forever.
-const BLOCKED_THREAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An S3-compatible, erasure-coded object store that one person can run
 #[derive(Debug, Parser)]
@@ -479,9 +475,6 @@ fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
     Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
 
-/// Far above tokio's default of 512, which a few dozen busy drives would use up. Each drive and pool has its own, lower limit.
-const BLOCKING_THREADS_MAX: usize = 4096;
-
 /// Runs a server until it shuts down.
 fn serve(config: &NodeConfig, server: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
     logging::init(&config.log)?;
@@ -490,13 +483,7 @@ fn serve(config: &NodeConfig, server: impl Future<Output = anyhow::Result<()>>) 
         tracing::warn!(%warning, "this platform has limits");
     }
     cairn_node::file_limit::raise_limit();
-    let runtime = Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
-    cairn_core::task::set_exit_on_panic(true);
-    let result = runtime.block_on(Box::pin(server));
-    // The node has stopped. Do not exit on a panic now: a leftover task may panic because its timers and threads are gone.
-    cairn_core::task::set_exit_on_panic(false);
-    runtime.shutdown_timeout(BLOCKED_THREAD_TIMEOUT);
-    result.map(|()| ExitCode::SUCCESS)
+    cairn_node::process::threads::run(server)?.map(|()| ExitCode::SUCCESS)
 }
 
 /// Parses a command line whose arguments are separated by single spaces.

@@ -15,6 +15,7 @@ pub mod service_manager;
 pub mod startup_setup;
 mod takeover;
 pub mod temporary;
+pub mod threads;
 
 use std::convert::Infallible;
 use std::io;

@@ -58,6 +58,7 @@ use crate::metrics::Metrics;
 use crate::peers::PeerNetwork;
 use crate::peers::registration::RegistrationRequest;
 use crate::peers::view::ClusterView;
+use crate::process::threads::client_runtime;
 use crate::start::shutdown::{ShutdownTimeouts, StopError};
 
 /// How long a cluster node tries to close its sessions at shutdown.
@@ -135,7 +136,8 @@ enum DriveAddition {
 impl NodeRuntime {
     pub fn serve(&self, listener: TcpListener) -> ServerHandle {
         let (gateway, stop) = (self.gateway.clone(), CancellationToken::new());
-        let task = tokio::spawn(essential("S3 listener", gateway.serve(listener, stop.clone().cancelled_owned())));
+        let serving = gateway.serve(listener, stop.clone().cancelled_owned());
+        let task = client_runtime().spawn(essential("S3 listener", serving));
         ServerHandle { gateway, stop, task }
     }
 

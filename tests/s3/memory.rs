@@ -1,4 +1,4 @@
-//! Memory use of an idle server, and with many large uploads that are abandoned.
+//! Memory use of an idle server, and with many large uploads.
 
 use std::fs;
 
@@ -6,10 +6,10 @@ use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
 use cairn_s3_client::signature::{Request, Signer};
 use futures::future::join_all;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::fresh;
+use crate::{CAIRN, Launch, Server, fresh};
 
 const UPLOADS: usize = 64;
 
@@ -20,6 +20,20 @@ fn bytes(pid: u32, figure: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with(figure)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
+}
+
+/// Sends the headers of an upload.
+async fn begin_upload(server: &Server, number: usize, length: u64) -> TcpStream {
+    let (host, path) = (server.endpoint().trim_start_matches("http://"), format!("/stones/{number}"));
+    let to_sign = Request { method: "PUT", host, path: &path, query: "", body: None };
+    let key = server.credentials();
+    let signed = Signer::new(&key.access_key, &key.secret_key).sign(to_sign, &[], SystemClock::start().wall());
+    let mut head = format!("PUT {path} HTTP/1.1\r\ncontent-length: {length}\r\n");
+    signed.iter().for_each(|(name, value)| head.push_str(&format!("{name}: {value}\r\n")));
+    head.push_str("\r\n");
+    let mut stream = TcpStream::connect(host).await.unwrap();
+    stream.write_all(head.as_bytes()).await.unwrap();
+    stream
 }
 
 /// Counts only anonymous memory, and so excludes the mapped executable of about 20 MiB.
@@ -39,18 +53,10 @@ async fn abandoned_large_uploads_use_less_than_one_gib() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     server.s3().make_bucket("stones").await.ok();
-    let host = server.endpoint().trim_start_matches("http://").to_owned();
     let uploads = (0..UPLOADS).map(|number| {
-        let (host, path) = (&host, format!("/stones/{number}"));
-        let to_sign = Request { method: "PUT", host, path: &path, query: "", body: None };
-        let key = server.credentials();
-        let signed = Signer::new(&key.access_key, &key.secret_key).sign(to_sign, &[], SystemClock::start().wall());
-        let mut head = format!("PUT {path} HTTP/1.1\r\ncontent-length: {DECLARED_BYTES}\r\n");
-        signed.iter().for_each(|(name, value)| head.push_str(&format!("{name}: {value}\r\n")));
-        head.push_str("\r\n");
+        let server = &server;
         async move {
-            let mut stream = TcpStream::connect(host).await.unwrap();
-            stream.write_all(head.as_bytes()).await.unwrap();
+            let mut stream = begin_upload(server, number, DECLARED_BYTES).await;
             let piece = vec![number as u8; 1 << 20];
             for _ in 0..sent_mib {
                 // The server closes the connection after `SlowDown`.
@@ -67,4 +73,28 @@ async fn abandoned_large_uploads_use_less_than_one_gib() {
     let listed = server.s3().request("GET", "/stones", "", &[], bytes::Bytes::new()).await.ok();
     assert!(!String::from_utf8_lossy(&listed).contains("<Key>"), "a partial upload must not create an object");
     server.s3().put("stones", "whole", vec![7; 32 << 20].into()).await.ok();
+}
+
+#[tokio::test]
+async fn twenty_uploads_of_10_mib_do_not_wait_for_a_budget_of_2_gib() {
+    let home = tempfile::tempdir().unwrap();
+    let drives = Vec::from_iter((0..12).map(|number| home.path().join(format!("drive-{number}"))));
+    drives.iter().for_each(|drive| fs::create_dir(drive).unwrap());
+    let server = Launch::server(CAIRN, &home.path().join("state"), &drives).env("CAIRN_MEMORY", "2GiB").start();
+    assert!(server.cli(&["status", "--json"]).0.contains("\"8+4\""));
+    server.s3().make_bucket("stones").await.ok();
+    let body = vec![7; 10 << 20];
+    // No upload can finish before all have been admitted.
+    let uploads = (0..20).map(async |number| {
+        let mut stream = begin_upload(&server, number, body.len() as u64).await;
+        stream.write_all(&body[1..]).await.unwrap();
+        stream
+    });
+    for mut stream in join_all(uploads).await {
+        stream.write_all(&body[..1]).await.unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+    }
+    assert!(server.metrics().contains("cairn_wait_seconds_count{queue=\"memory\"} 0\n"), "{}", server.metrics());
 }

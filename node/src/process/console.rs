@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::console::{ConsoleListen, ConsoleSettings, default_address, default_address_warning};
 use crate::config::tls;
 use crate::process::restart;
+use crate::process::threads::client_runtime;
 use crate::start::NodeRuntime;
 use crate::terminal;
 
@@ -119,7 +120,7 @@ impl ConsoleListener {
         Ok(ConsoleServer {
             console,
             stop,
-            task: AbortOnDropHandle::new(tokio::spawn(essential("console listener", serving))),
+            task: AbortOnDropHandle::new(client_runtime().spawn(essential("console listener", serving))),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Formats the metrics history, for `cairn top` and the console. A dash stands for a value that was not recorded.
 
 use crate::api::clients::{ClientTraffic, SAMPLE_SECONDS};
-use crate::api::metrics::{FORECAST_SECONDS_MIN, Forecast, MetricsHistory, Space};
+use crate::api::metrics::{FORECAST_SECONDS_MIN, Forecast, MetricsHistory, NodeMetrics, Space};
 use crate::format::{bytes, counted, duration};
 
 /// For example, `0.4/s` or `1200/s`.
@@ -47,6 +47,16 @@ pub fn forecast(space: &Space) -> String {
 pub fn missing_nodes(history: &MetricsHistory) -> Option<String> {
     let names: Vec<&str> = history.nodes.iter().filter(|node| node.error.is_some()).map(|node| node.name()).collect();
     (!names.is_empty()).then(|| format!("Traffic and space do not include {}, which did not respond", names.join(", ")))
+}
+
+/// Says what limits the nodes at the moment, if work has to wait at any.
+pub fn bottlenecks(history: &MetricsHistory) -> Option<String> {
+    let describe = |node: &NodeMetrics| match history.nodes.len() {
+        1 => Some(node.bottleneck?.to_string()),
+        _ => Some(format!("{} at {}", node.bottleneck?, node.name())),
+    };
+    let limits: Vec<String> = history.nodes.iter().filter_map(describe).collect();
+    (!limits.is_empty()).then(|| format!("Bottleneck: {}", limits.join(", ")))
 }
 
 /// The rates of requests, errors and data, the slowest request, and the number of running ones.

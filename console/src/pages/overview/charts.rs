@@ -1,7 +1,7 @@
 //! The charts of the metrics history. `assets/charts.js` draws them from the data in their attributes.
 
 use cairn_admin_api::api::metrics::{MetricsHistory, Traffic};
-use cairn_admin_api::format::traffic::{latency, missing_nodes};
+use cairn_admin_api::format::traffic::{bottlenecks, latency, missing_nodes};
 use cairn_admin_api::format::{bytes, counted};
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -74,6 +74,7 @@ pub fn section(history: &Result<MetricsHistory>, range: Range) -> Markup {
                 Err(error) => (ui::failure(error)),
                 Ok(history) => {
                     @if history.total.requests() == 0 { (no_traffic(range)) } @else { (charts(history)) }
+                    @if let Some(limits) = bottlenecks(history) { p.muted { (ui::text(&limits)) "." } }
                     @if let Some(missing) = missing_nodes(history) {
                         (ui::notice(Tone::Neutral, html! { (ui::text(&missing)) "." }))
                     }
