@@ -47,6 +47,12 @@ const WINDOW_BYTES_MIN: u64 = 2 * SEND_BUFFER_BYTES_MIN;
 /// The round trip counts as having grown if all calls of this period were slow.
 const ROUND_TRIP_PERIOD: Duration = Duration::from_secs(2);
 
+/// How long a grown round trip is believed. The larger window hides the end of its cause, because it keeps a queue of its own.
+const GROWN_ROUND_TRIP_LIFETIME: Duration = Duration::from_secs(60);
+
+/// How long the messages that were begun under a larger window are assumed to stay in the network.
+const DRAIN_TIME: Duration = Duration::from_secs(4);
+
 /// How much this node's smallest window is assumed to add to the fastest call of a period.
 const OWN_DELAY: Duration = Duration::from_millis(1);
 
@@ -68,6 +74,11 @@ struct Link {
     is_short: bool,
     /// Since when the window has been at its minimum, and the fastest call since then.
     narrow_period: Option<(Instant, Duration)>,
+    fastest_call: Duration,
+    /// When the round trip of a short link was found to have grown.
+    grown_at: Option<Instant>,
+    /// When the grown round trip was last discarded.
+    narrowed_at: Option<Instant>,
 }
 
 impl Links {
@@ -100,15 +111,28 @@ impl Link {
             // Each waiter is a connection, and those are bounded.
             waiting_max: usize::MAX,
         });
-        Self { queue, is_short: false, narrow_period: None }
+        Self {
+            queue,
+            is_short: false,
+            narrow_period: None,
+            fastest_call: Duration::MAX,
+            grown_at: None,
+            narrowed_at: None,
+        }
     }
 
     /// A fast call lowers the estimate of the round trip at once. Slow calls raise it only while the window is at its minimum, because
     /// the delay may otherwise be this node's own queue, which a larger window would lengthen further.
     fn record_call(&mut self, duration: Duration) {
         self.is_short |= duration <= ROUND_TRIP_MAX;
+        self.fastest_call = self.fastest_call.min(duration);
         self.queue.record_latency(duration);
-        if self.queue.window_bytes() > WINDOW_BYTES_MIN {
+        if self.grown_at.take_if(|at| at.elapsed() >= GROWN_ROUND_TRIP_LIFETIME).is_some() {
+            self.queue.reset_latency(self.fastest_call);
+            (self.is_short, self.narrowed_at) = (true, Some(Instant::now()));
+        }
+        let is_draining = self.narrowed_at.is_some_and(|at| at.elapsed() < DRAIN_TIME);
+        if is_draining || self.queue.window_bytes() > WINDOW_BYTES_MIN {
             self.narrow_period = None;
             return;
         }
@@ -116,6 +140,9 @@ impl Link {
         *fastest = duration.min(*fastest);
         if since.elapsed() >= ROUND_TRIP_PERIOD {
             self.queue.reset_latency(fastest.saturating_sub(OWN_DELAY));
+            if self.is_short && *fastest > ROUND_TRIP_MAX {
+                self.grown_at = Some(Instant::now());
+            }
             self.is_short &= *fastest <= GROWN_ROUND_TRIP_MAX;
             self.narrow_period = None;
         }

@@ -254,3 +254,32 @@ async fn queued_messages_stop_taking_turns_when_the_link_has_become_long() {
     };
     assert!(time < Duration::from_secs(7), "{time:?} instead of two periods of 2 s, and 2.4 s at the link's rate");
 }
+
+#[tokio::test(start_paused = true)]
+async fn small_calls_overtake_again_when_the_round_trip_has_shrunk_during_bulk_work() {
+    for latency_ms in [10, 50] {
+        let cluster = Cluster::start().await;
+        let peer = cluster.add_peer(1).await;
+        peer.write_large(DRIVES, 0..DRIVES).await;
+        cluster.network.set_rate(machine(100), 10 * MIB);
+        // Several clients, so that the link is never idle.
+        let reads = join_all((0..16).map(async |_| {
+            loop {
+                peer.read_large(1).await;
+            }
+        }));
+        let small_call = async {
+            cluster.network.set_latency(machine(100), machine(1), Duration::from_millis(latency_ms));
+            sleep(Duration::from_secs(10)).await;
+            cluster.network.set_latency(machine(100), machine(1), Duration::ZERO);
+            sleep(Duration::from_secs(70)).await;
+            time(echo(&peer.pool, OWNER, Class::Raft)).await
+        };
+        let time = tokio::select! {
+            time = small_call => time,
+            _ = reads => unreachable!(),
+            () = cluster.gossip_with(&peer) => unreachable!(),
+        };
+        assert!(time < Duration::from_millis(30), "{latency_ms} ms: {time:?}");
+    }
+}

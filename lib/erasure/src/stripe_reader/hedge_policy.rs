@@ -49,6 +49,9 @@ const TOKENS_MAX: u64 = 32;
 /// A drive is avoided after it has been late for this many hedge delays, without a response in time.
 const LATE_MAX: u32 = 5;
 
+/// A drive that has answered no read for this long is not working through a queue.
+const SILENCE_MIN: Duration = Duration::from_millis(250);
+
 /// The initial and maximum period for which a drive is avoided.
 const AVOID_PERIOD_INITIAL: Duration = Duration::from_secs(1);
 const AVOID_PERIOD_MAX: Duration = Duration::from_secs(60);
@@ -76,6 +79,7 @@ struct SlowState {
     late_in_a_row: u32,
     /// When `late_in_a_row` was last raised.
     last_late: Option<Instant>,
+    last_response: Option<Instant>,
     avoided: Option<Avoidance>,
 }
 
@@ -146,13 +150,13 @@ impl HedgePolicy {
     pub fn record_response(&self, drive: DriveId, bytes: usize, latency: Duration) {
         let stats = self.of(drive);
         stats.latency[size_class(bytes)].record(latency);
-        if latency <= self.hedge_delay(bytes) {
-            let previous = std::mem::take(&mut *stats.state());
-            if previous.avoided.is_some() {
-                self.avoided.fetch_sub(1, Ordering::Relaxed);
-                tracing::info!(%drive, "drive is no longer slow; reads use it again");
-            }
+        let mut state = stats.state();
+        if latency <= self.hedge_delay(bytes) && std::mem::take(&mut *state).avoided.is_some() {
+            self.avoided.fetch_sub(1, Ordering::Relaxed);
+            tracing::info!(%drive, "drive is no longer slow; reads use it again");
         }
+        state.last_response = Some(Instant::now());
+        drop(state);
         let responses = self.responses.fetch_add(1, Ordering::Relaxed) + 1;
         if responses.is_multiple_of(RESPONSES_PER_TOKEN) {
             let more = |tokens: u64| (tokens < TOKENS_MAX).then_some(tokens + 1);
@@ -174,11 +178,14 @@ impl HedgePolicy {
     /// Records that a read has waited for a whole hedge delay, which began at `since`.
     ///
     /// Delays that overlap count once. Reads that queue at a hard disk are all late together, but decoding around a disk that is
-    /// only busy for a moment would make the queues of all others longer.
+    /// only busy for a moment would make the queues of all others longer. The reads of a silent drive count separately, because five
+    /// delays in a row last for seconds on a busy server.
     pub fn record_late(&self, drive: DriveId, since: Instant) {
         let stats = self.of(drive);
         let mut state = stats.state();
-        if state.last_late.is_some_and(|last| since < last) {
+        let is_counted = state.last_late.is_some_and(|last| since < last);
+        let is_silent = since.elapsed() >= SILENCE_MIN && state.last_response.is_none_or(|last| last <= since);
+        if is_counted && (!is_silent || state.avoided.is_some()) {
             return;
         }
         state.last_late = Some(Instant::now());
@@ -276,11 +283,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reads_that_are_late_together_count_once() {
-        let (policy, since) = (HedgePolicy::default(), Instant::now());
-        tokio::time::advance(HEDGE_DELAY_INITIAL).await;
-        (0..100).for_each(|_| policy.record_late(DriveId(2), since));
-        assert_eq!(policy.avoided(&stripe(), 0), 0);
+    async fn reads_that_are_late_together_count_once_unless_the_drive_is_silent() {
+        for is_silent in [false, true] {
+            let (policy, since) = (HedgePolicy::default(), Instant::now());
+            tokio::time::advance(SILENCE_MIN).await;
+            if !is_silent {
+                policy.record_response(DriveId(2), 4096, SILENCE_MIN);
+            }
+            (0..100).for_each(|_| policy.record_late(DriveId(2), since));
+            assert_eq!(policy.avoided(&stripe(), 0) != 0, is_silent);
+            tokio::time::advance(AVOID_PERIOD_INITIAL).await;
+            assert_eq!(policy.avoided(&stripe(), 0), 0, "the period has not been doubled");
+        }
     }
 
     #[tokio::test(start_paused = true)]
