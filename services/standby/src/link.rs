@@ -159,9 +159,12 @@ impl Standby {
     /// Acts on the other site's role and lag. Call it for every message, before anything else is done with the message.
     pub(crate) async fn observe(&self, peer: &Header, is_response: bool) -> Result<()> {
         let view = self.view().await?;
-        let (site, before) = (paired_site(&view)?, PeerRow::require(&view, &())?.report);
+        let (site, mut before) = (paired_site(&view)?, PeerRow::require(&view, &())?.report);
         if site.pairing != Pairing::Paired {
             return Ok(());
+        }
+        if is_response && peer.state.role != SiteRole::Primary && before.has_two_primaries.take().is_some() {
+            self.change([StandbyChange::Report(before.clone())]).await?;
         }
         let event = RoleEvent::Peer(peer.state);
         if let Some(next) = site.state.after(event, site.has_odd_terms) {
@@ -184,22 +187,21 @@ impl Standby {
             let has_two_primaries = self.has_version_13().then_some(true);
             let report = SyncReport { problem: Some(problem.to_owned()), has_two_primaries, ..before.clone() };
             if report != before {
-                tracing::warn!("{problem}; send clients to only one of the sites");
+                tracing::warn!("the other site is still a primary; send clients to only one of the sites");
                 self.change([StandbyChange::Report(report)]).await?;
             }
         } else if site.state.role.sends() && peer.state.role == SiteRole::Fenced {
             let problem = Some("the other site is fenced, and its status says what to do".to_owned());
             let is_current = peer.state.term == site.state.term && self.has_version_13();
             let rolled_back = peer.rolled_back.filter(|_| is_current).map(RolledBack::reversed);
-            let report = SyncReport { problem, rolled_back, has_two_primaries: None, ..before.clone() };
+            let report = SyncReport { problem, rolled_back, ..before.clone() };
             if report != before {
                 self.change([StandbyChange::Report(report)]).await?;
             }
         } else if site.state.role.sends() && peer.state.role.receives() && site.tokens.agree_with(&peer.tokens) {
             let synced = WallTime(self.deps.clock.wall().0.saturating_sub(peer.lag_ms));
             let problem = peer.problem.as_deref().map(shorten);
-            let has_changed = problem != before.problem || before.has_two_primaries.is_some();
-            if has_changed || synced.0.abs_diff(before.synced.0) >= LAG_STEP_MS {
+            if synced.0.abs_diff(before.synced.0) >= LAG_STEP_MS || problem != before.problem {
                 self.change([StandbyChange::Report(SyncReport::new(synced, peer.is_first_copy, problem))]).await?;
             }
         }

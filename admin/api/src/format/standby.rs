@@ -30,7 +30,9 @@ pub fn summary(status: &StandbyStatus) -> String {
     match status.role {
         StandbyRole::Inviting => format!("this site waits for {peer} to follow it"),
         StandbyRole::Primary if status.two_primaries => {
-            format!("both this site and {peer} are primaries, and neither copies the other's writes")
+            format!(
+                "this site is a primary, and so was {peer} when it last responded; neither copies the other's writes"
+            )
         }
         StandbyRole::Primary => format!("this site is the primary; its standby {peer} {lag}"),
         StandbyRole::Stopped => format!("this site has stopped its writes, so that {peer} can become the primary"),
