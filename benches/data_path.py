@@ -1,6 +1,6 @@
 """The data path, compared with MinIO, nginx and OpenSSL in alternating turns. Needs those programs, curl and wrk.
 
-    target/tmp/clients/venv/bin/python -B benches/data_path.py reads|cluster-reads|limits|latency|many target/release/cairn
+    target/tmp/clients/venv/bin/python -B benches/data_path.py reads|cluster-reads|limits|latency|stages|many target/release/cairn
 
 `cluster-reads` compares six processes of each. It moves to a network namespace, because MinIO refuses peers on loopback addresses.
 """
@@ -178,6 +178,29 @@ def latency():
     measure("backup")
 
 
+def thread_seconds(node):
+    """The name and the CPU time of each thread, by its id."""
+    threads = {}
+    for thread in Path(f"/proc/{node.process.pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            threads[thread.name] = (thread / "comm").read_text().strip(), int((thread / "schedstat").read_text().split()[0]) / 1e9
+    return threads
+
+
+def stages():
+    node = cairn()
+    for load in ["put", "get --objects 256"]:
+        before = thread_seconds(node)
+        requests = node.json(f"bench {load} --size 4KiB --concurrency 512 --duration 10s --keep --quiet")["operations"]
+        kinds = {}
+        for thread, (name, seconds) in thread_seconds(node).items():
+            kind = name if name.startswith("cairn") else name.split("-")[0]
+            kinds.setdefault(kind, []).append((seconds - before.get(thread, (name, 0))[1]) / requests * 1e6)
+        print(f"{load.split()[0].upper()} 4 KiB, µs for each request")
+        for kind, micros in sorted(kinds.items()):
+            print(f"  {kind:14} all threads {sum(micros):6.2f}, the busiest {max(micros):6.2f}")
+
+
 def many():
     node = cairn(CAIRN_MEMORY="1GiB")
     node.client().delete_public_access_block(Bucket="bench")
@@ -199,4 +222,4 @@ if __name__ == "__main__":
     with contextlib.ExitStack() as STACK:
         HOME = Path(STACK.enter_context(tempfile.TemporaryDirectory()))
         PROGRAM = os.path.abspath(sys.argv[2])
-        {"reads": reads, "cluster-reads": lambda: reads(6), "limits": limits, "latency": latency, "many": many}[sys.argv[1]]()
+        {"reads": reads, "cluster-reads": lambda: reads(6), "limits": limits, "latency": latency, "stages": stages, "many": many}[sys.argv[1]]()

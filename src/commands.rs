@@ -161,7 +161,8 @@ enum Command {
     Trace(trace::TraceArgs),
     /// Watch the traffic, and see who causes it
     ///
-    /// Shows the last five seconds, and sparklines of the last three minutes. With --by, shows the busiest clients of two seconds, and the
+    /// Shows the last five seconds, sparklines of the last three minutes, and the bottleneck of each node. The latencies p50 and p99 are
+    /// the time until a response begins, and leave out uploads above 1 MiB. With --by, shows the busiest clients of two seconds, and the
     /// requests that are running now. Refreshes until interrupted. With --json, or if standard output is not a terminal, prints one snapshot.
     #[command(after_help = "Examples:\n  cairn top\n  cairn top --by user\n  cairn top --by address --json")]
     Top(top::TopArgs),
@@ -483,7 +484,7 @@ fn serve(config: &NodeConfig, server: impl Future<Output = anyhow::Result<()>>) 
         tracing::warn!(%warning, "this platform has limits");
     }
     cairn_node::file_limit::raise_limit();
-    cairn_node::process::threads::run(server)?.map(|()| ExitCode::SUCCESS)
+    cairn_node::threads::run(server)?.map(|()| ExitCode::SUCCESS)
 }
 
 /// Parses a command line whose arguments are separated by single spaces.

@@ -31,6 +31,7 @@ pub mod setup;
 pub mod start;
 mod status;
 mod terminal;
+pub mod threads;
 mod trail;
 
 pub use admin::minio_routes;

@@ -15,7 +15,6 @@ pub mod service_manager;
 pub mod startup_setup;
 mod takeover;
 pub mod temporary;
-pub mod threads;
 
 use std::convert::Infallible;
 use std::io;

@@ -102,6 +102,7 @@ fn without_buckets(metrics: &str) -> String {
 pub async fn machine_files(config: Option<NodeConfig>, mut drives: Vec<PathBuf>) -> ReportFiles {
     let system = rustix::system::uname();
     let system = [system.sysname(), system.release(), system.machine()].map(|it| it.to_string_lossy()).join(" ");
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut settings = serde_json::to_value(&config).unwrap_or_default();
     hide_urls(&mut settings);
 
@@ -126,7 +127,7 @@ pub async fn machine_files(config: Option<NodeConfig>, mut drives: Vec<PathBuf>)
     };
     let described = timeout(TIMEOUT, described).await.ok().flatten();
     ReportFiles::from([
-        ("release.txt".to_owned(), format!("cairn {} on {system}\n", env!("CARGO_PKG_VERSION"))),
+        ("release.txt".to_owned(), format!("cairn {} on {system}\ncores: {cores}\n", env!("CARGO_PKG_VERSION"))),
         ("settings.json".to_owned(), format!("{settings:#}\n")),
         ("drives.txt".to_owned(), described.unwrap_or_else(|| "a drive does not respond\n".to_owned())),
     ])

@@ -58,8 +58,8 @@ use crate::metrics::Metrics;
 use crate::peers::PeerNetwork;
 use crate::peers::registration::RegistrationRequest;
 use crate::peers::view::ClusterView;
-use crate::process::threads::client_runtime;
 use crate::start::shutdown::{ShutdownTimeouts, StopError};
+use crate::threads::client_runtime;
 
 /// How long a cluster node tries to close its sessions at shutdown.
 const SESSION_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

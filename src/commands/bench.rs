@@ -131,7 +131,7 @@ struct ClientArgs {
     /// Skip certificate verification, which allows man-in-the-middle attacks
     #[arg(long, conflicts_with = "ca")]
     insecure: bool,
-    /// Whether to sign payloads with SHA-256, which the server must then compute [default: only without TLS, as most clients do]
+    /// Whether to sign payloads with SHA-256, which the server must then compute. Turn it off with --sign-body=false [default: only without TLS, as most clients do]
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     sign_body: Option<bool>,
     /// Timeout for each operation

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use cairn_admin_api::api::metrics::HistoryRequest;
 use cairn_admin_api::api::report::{ReportFiles, ReportRequest, omitted};
 use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::{Empty, endpoints};
@@ -22,7 +23,7 @@ use crate::connection::ConnectionArgs;
 use crate::output;
 
 /// The fields of the status whose text cannot quote an object's key or a secret. All other text is left out.
-const PLAIN_FIELDS: &str = "address began bucket class cluster code condition down drive drive_class drives filesystem finished \
+const PLAIN_FIELDS: &str = "address began bottleneck bucket class cluster code condition down drive drive_class drives filesystem finished \
     full_nodes geometry healing id job kind label leader leader_zone level liveness log_drives name node protection release role \
     s3 severity standard state state_hash target task tls version zone";
 
@@ -71,6 +72,8 @@ impl Report {
                 self.add_json("status.json", Ok(&status));
                 self.add_json("jobs.json", client.call(endpoints::LIST_JOBS, &Empty {}).await);
                 self.add_json("raft.json", client.call(endpoints::GET_RAFT, &Empty {}).await);
+                let history = client.call(endpoints::GET_METRICS_HISTORY, &HistoryRequest::default()).await;
+                self.add_json("traffic.json", history);
                 status.nodes
             }
             Err(ClientError::NoQuorum(status)) => {

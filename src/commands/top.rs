@@ -139,6 +139,7 @@ fn render(Snapshot { safety, problems, jobs, history, .. }: &Snapshot<'_>) -> St
     }
     text.line("");
     text.append(&node_table(history));
+    traffic::bottlenecks(history).iter().for_each(|sentence| text.line(escape(sentence)));
     text.into()
 }
 

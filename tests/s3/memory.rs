@@ -9,6 +9,7 @@ use futures::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use crate::metrics::get_from_host;
 use crate::{CAIRN, Launch, Server, fresh};
 
 const UPLOADS: usize = 64;
@@ -80,7 +81,8 @@ async fn twenty_uploads_of_10_mib_do_not_wait_for_a_budget_of_2_gib() {
     let home = tempfile::tempdir().unwrap();
     let drives = Vec::from_iter((0..12).map(|number| home.path().join(format!("drive-{number}"))));
     drives.iter().for_each(|drive| fs::create_dir(drive).unwrap());
-    let server = Launch::server(CAIRN, &home.path().join("state"), &drives).env("CAIRN_MEMORY", "2GiB").start();
+    let launch = Launch::server(CAIRN, &home.path().join("state"), &drives);
+    let server = launch.args(&["--memory", "2GiB", "--metrics", "127.0.0.1:0"]).start();
     assert!(server.cli(&["status", "--json"]).0.contains("\"8+4\""));
     server.s3().make_bucket("stones").await.ok();
     let body = vec![7; 10 << 20];
@@ -96,5 +98,6 @@ async fn twenty_uploads_of_10_mib_do_not_wait_for_a_budget_of_2_gib() {
         stream.read_exact(&mut status).await.unwrap();
         assert_eq!(&status, b"HTTP/1.1 200");
     }
-    assert!(server.metrics().contains("cairn_wait_seconds_count{queue=\"memory\"} 0\n"), "{}", server.metrics());
+    let (_, _, metrics) = get_from_host(&server.metrics(), "localhost", "GET", "/metrics");
+    assert!(metrics.contains("cairn_wait_seconds_count{queue=\"memory\"} 0\n"), "{metrics}");
 }

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 use std::{fs, io};
 
 use rustix::io::Errno;
@@ -114,6 +115,17 @@ pub fn usage() -> Option<Usage> {
 /// Like [`Usage::cpu_seconds`], without the cost of counting the open files.
 pub fn cpu_seconds() -> Option<f64> {
     Stat::read().map(|stat| stat.cpu_seconds())
+}
+
+/// For how long the threads of this process have been ready to run, but without a core. Threads that have ended are not included.
+pub fn time_without_core() -> Option<Duration> {
+    if crate::is_portable() {
+        return None;
+    }
+    let nanoseconds = |thread: io::Result<fs::DirEntry>| -> Option<u64> {
+        fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?.split(' ').nth(1)?.parse().ok()
+    };
+    Some(Duration::from_nanos(fs::read_dir("/proc/self/task").ok()?.filter_map(nanoseconds).sum()))
 }
 
 /// Selected fields of `/proc/self/stat`.

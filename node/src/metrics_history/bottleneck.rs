@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::metrics::Bottleneck;
 use cairn_core::waits::{self, Queue};
+use cairn_platform::process;
 
 /// The CPU limits a process that uses this share of all its cores.
 const CPU_SHARE_MIN: f64 = 0.85;
@@ -15,13 +16,15 @@ const WAITING_MIN: f64 = 1.0;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reading {
     cpu_seconds: Option<f64>,
+    without_core: Duration,
     waited: [Duration; Queue::ALL.len()],
 }
 
 impl Reading {
     pub(super) fn take() -> Self {
         let waited = Queue::ALL.map(|queue| waits::read(queue).total);
-        Self { cpu_seconds: cairn_platform::process::cpu_seconds(), waited }
+        let without_core = process::time_without_core().unwrap_or_default();
+        Self { cpu_seconds: process::cpu_seconds(), without_core, waited }
     }
 
     pub(super) fn bottleneck_since(&self, earlier: &Self, interval: Duration) -> Option<Bottleneck> {
@@ -30,19 +33,21 @@ impl Reading {
         // By Little's law, the time waited per second is the average length of the queue.
         let waiting =
             |queue: Queue| (self.waited[queue as usize] - earlier.waited[queue as usize]).div_duration_f64(interval);
-        decide(cpu_seconds / interval.as_secs_f64() / cores as f64, waiting)
+        let waiting_threads = self.without_core.saturating_sub(earlier.without_core).div_duration_f64(interval);
+        decide(cpu_seconds / interval.as_secs_f64() / cores as f64, waiting_threads, waiting)
     }
 }
 
-/// `waiting` gives the average length of a queue.
-fn decide(cpu_share: f64, waiting: impl Fn(Queue) -> f64) -> Option<Bottleneck> {
+/// `waiting_threads` is the average number of threads that wait for a core, which other programs may be using. `waiting` gives the
+/// average length of a queue.
+fn decide(cpu_share: f64, waiting_threads: f64, waiting: impl Fn(Queue) -> f64) -> Option<Bottleneck> {
     // Without a free core, every queue grows.
     if cpu_share >= CPU_SHARE_MIN {
         return Some(Bottleneck::Cpu);
     }
     let drive_queues = [Queue::DriveWrite, Queue::Journal, Queue::DriveRead, Queue::MetadataRead];
     let resources = [
-        (Bottleneck::Cpu, waiting(Queue::Coding)),
+        (Bottleneck::Cpu, waiting(Queue::Coding) + waiting_threads),
         (Bottleneck::Drive, drive_queues.into_iter().map(&waiting).sum()),
         (Bottleneck::Link, waiting(Queue::Link)),
         (Bottleneck::Log, waiting(Queue::Log)),
@@ -74,7 +79,12 @@ mod tests {
             (0.1, &[(Queue::Memory, 200.0), (Queue::Link, 0.2)], Some(Bottleneck::Memory)),
         ] {
             let waiting = |queue| queues.iter().find(|it| it.0 == queue).map_or(0.0, |it| it.1);
-            assert_eq!(decide(cpu_share, waiting), expected, "{cpu_share}, {queues:?}");
+            assert_eq!(decide(cpu_share, 0.0, waiting), expected, "{cpu_share}, {queues:?}");
         }
+    }
+
+    #[test]
+    fn cpu_is_named_if_other_programs_take_the_cores() {
+        assert_eq!(decide(0.3, 1.5, |_| 0.1), Some(Bottleneck::Cpu));
     }
 }

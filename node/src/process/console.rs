@@ -17,9 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::console::{ConsoleListen, ConsoleSettings, default_address, default_address_warning};
 use crate::config::tls;
 use crate::process::restart;
-use crate::process::threads::client_runtime;
 use crate::start::NodeRuntime;
 use crate::terminal;
+use crate::threads::client_runtime;
 
 /// How long running requests may delay a shutdown. It is short because a browser can keep a download open indefinitely.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
 //! Formats the metrics history, for `cairn top` and the console. A dash stands for a value that was not recorded.
 
 use crate::api::clients::{ClientTraffic, SAMPLE_SECONDS};
-use crate::api::metrics::{FORECAST_SECONDS_MIN, Forecast, MetricsHistory, NodeMetrics, Space};
+use crate::api::metrics::{Bottleneck, FORECAST_SECONDS_MIN, Forecast, MetricsHistory, NodeMetrics, Space};
 use crate::format::{bytes, counted, duration};
 
 /// For example, `0.4/s` or `1200/s`.
@@ -49,14 +49,28 @@ pub fn missing_nodes(history: &MetricsHistory) -> Option<String> {
     (!names.is_empty()).then(|| format!("Traffic and space do not include {}, which did not respond", names.join(", ")))
 }
 
-/// Says what limits the nodes at the moment, if work has to wait at any.
-pub fn bottlenecks(history: &MetricsHistory) -> Option<String> {
-    let describe = |node: &NodeMetrics| match history.nodes.len() {
-        1 => Some(node.bottleneck?.to_string()),
-        _ => Some(format!("{} at {}", node.bottleneck?, node.name())),
-    };
-    let limits: Vec<String> = history.nodes.iter().filter_map(describe).collect();
-    (!limits.is_empty()).then(|| format!("Bottleneck: {}", limits.join(", ")))
+/// One sentence for each resource that limits a node at the moment, with what would help.
+pub fn bottlenecks(history: &MetricsHistory) -> Vec<String> {
+    let resources = [
+        (Bottleneck::Cpu, "a core", "Add cores, or move other programs to another machine"),
+        (Bottleneck::Drive, "the drives", "Add drives, or use faster ones"),
+        (Bottleneck::Link, "the network to other nodes", "Use a faster network"),
+        (Bottleneck::Log, "the log", "Put the metadata on flash"),
+        (Bottleneck::Memory, "memory", "A larger --memory admits more transfers at once"),
+    ];
+    let mut sentences = Vec::new();
+    for (bottleneck, resource, remedy) in resources {
+        let limited = history.nodes.iter().filter(|node| node.bottleneck == Some(bottleneck));
+        let names: Vec<&str> = limited.map(NodeMetrics::name).collect();
+        if names.is_empty() {
+            continue;
+        }
+        let place = if history.nodes.len() > 1 { format!(" at {}", names.join(", ")) } else { String::new() };
+        sentences.push(format!(
+            "Bottleneck{place}: work waits for {resource}. {remedy}. `cairn top --by user` shows who causes the load."
+        ));
+    }
+    sentences
 }
 
 /// The rates of requests, errors and data, the slowest request, and the number of running ones.

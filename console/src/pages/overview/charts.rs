@@ -74,7 +74,7 @@ pub fn section(history: &Result<MetricsHistory>, range: Range) -> Markup {
                 Err(error) => (ui::failure(error)),
                 Ok(history) => {
                     @if history.total.requests() == 0 { (no_traffic(range)) } @else { (charts(history)) }
-                    @if let Some(limits) = bottlenecks(history) { p.muted { (ui::text(&limits)) "." } }
+                    @for sentence in bottlenecks(history) { p.muted { (ui::message(&sentence)) } }
                     @if let Some(missing) = missing_nodes(history) {
                         (ui::notice(Tone::Neutral, html! { (ui::text(&missing)) "." }))
                     }
@@ -100,7 +100,7 @@ fn charts(history: &MetricsHistory) -> Markup {
         div.columns {
             (chart(history, "Requests", &requests, "requests", REQUESTS))
             (chart(history, "Throughput", &throughput, "bytes", THROUGHPUT))
-            (chart(history, "Latency", &percentiles, "micros", LATENCY))
+            (chart(history, "Latency, without large uploads", &percentiles, "micros", LATENCY))
             (chart(history, "Errors", &format!("{server}, {client}"), "requests", ERRORS))
         }
     }
