@@ -33,6 +33,15 @@ pub(super) enum Outcome {
     Pending,
 }
 
+impl Outcome {
+    fn into_parts(self) -> Option<Parts> {
+        match self {
+            Self::Ready(parts) => Some(parts),
+            Self::Failed(_) | Self::Pending => None,
+        }
+    }
+}
+
 impl From<Result<Parts, ChunkError>> for Outcome {
     fn from(fetched: Result<Parts, ChunkError>) -> Self {
         fetched.map_or_else(Self::Failed, Self::Ready)
@@ -122,11 +131,7 @@ impl StripeReader {
         }
         drop(hedge);
         if outcomes.iter().all(|outcome| matches!(outcome, Outcome::Ready(_))) {
-            let ready = outcomes.into_iter().filter_map(|outcome| match outcome {
-                Outcome::Ready(parts) => Some(parts),
-                _ => None,
-            });
-            return Ok(ready.collect());
+            return Ok(outcomes.into_iter().filter_map(Outcome::into_parts).collect());
         }
         self.read_degraded(stripe, runs.into_iter().zip(outcomes).collect(), reported).await
     }
