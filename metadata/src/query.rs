@@ -4,7 +4,7 @@
 //!
 //! - [`buckets`]: bucket lookup and listing
 //! - [`objects`]: version lookup
-//! - [`listing`] and [`versions`]: listing of keys and of all versions
+//! - [`listing`] and [`versions`]: listing of keys and of all versions; [`mod@earlier_versions`]: those that a restore brings back
 //! - [`uploads`]: multipart uploads in progress; [`parts`]: the parts of a completed object
 //! - [`moment`], [`mod@diff`], [`deleted`], [`mod@activity`] and [`mod@changes`]: history and the change feed
 //! - [`mod@consumers`]: targets, and what is yet to be delivered to them
@@ -20,6 +20,7 @@ mod consumers;
 pub mod cursor;
 mod deleted;
 mod diff;
+mod earlier_versions;
 mod listing;
 mod locate;
 mod moment;
@@ -44,6 +45,7 @@ pub use consumers::{
 };
 pub use deleted::{DeletedEntry, deleted_objects};
 pub use diff::{DiffEntry, DiffPage, DiffRequest, DiffStart, diff};
+pub use earlier_versions::{EarlierVersionsError, EarlierVersionsRequest, earlier_versions};
 pub use listing::{ListEntry, ListPage, ListRequest, ListStart, has_catalog, list};
 pub use locate::{LocatedPlace, LocatedRange, locate};
 pub use moment::{InvalidMoment, Moment, MomentError, history_has_work, resolve_moment, snapshots};

@@ -98,8 +98,8 @@ pub fn add_notes(
     let original = authors.as_deref().unwrap_or_default();
     let author_at = |position: u16| original[..original.partition_point(|author| author.first <= position)].last();
     let describer = Describer { rows, name_policy, is_requested: true, is_brief: false };
-    // A purge has an operation for each key. One note covers them all, so that a large purge does not fill the trail.
-    if let Some(mut change) = describer.purge(operations) {
+    // A purge or a restore has an operation for each key. One note covers them all, so that a large one does not fill the trail.
+    if let Some(mut change) = describer.many_keys(operations) {
         shorten(&mut change.text, NOTE_TEXT_BYTES_MAX);
         let author = author_at(0).cloned().unwrap_or(Author::new(0, None));
         return Some(vec![Author { note: Some(change.into_note(&operations[0], keep_days)), ..author }]);
@@ -342,19 +342,24 @@ impl Describer<'_> {
         Some(Change { text: format!("copied from the primary: {}", change.text), ..change })
     }
 
-    /// `None` unless all operations purge keys of one bucket.
-    fn purge(self, operations: &[Operation]) -> Option<Change> {
-        let purged = |operation: &Operation| match operation.unguarded() {
-            Operation::History(bucket, HistoryChange::PurgeKey(key)) => Some((*bucket, quote(key.as_str()))),
+    /// `None` unless all operations purge keys of one bucket, or all restore them.
+    fn many_keys(self, operations: &[Operation]) -> Option<Change> {
+        let parts = |operation: &Operation| match operation.unguarded() {
+            Operation::History(bucket, HistoryChange::PurgeKey(key)) => {
+                Some(((*bucket, "purged the history of"), quote(key.as_str())))
+            }
+            Operation::History(bucket, HistoryChange::RestoreKey(restore)) => {
+                Some(((*bucket, "restored"), quote(restore.key.as_str())))
+            }
             _ => None,
         };
-        let ((bucket, first), (_, last)) = (purged(operations.first()?)?, purged(operations.last()?)?);
-        if operations.len() == 1
-            || !operations.iter().all(|operation| purged(operation).is_some_and(|it| it.0 == bucket))
+        let ((kind, first), (_, last)) = (parts(operations.first()?)?, parts(operations.last()?)?);
+        if operations.len() == 1 || !operations.iter().all(|operation| parts(operation).is_some_and(|it| it.0 == kind))
         {
             return None;
         }
-        Some(self.of_bucket(bucket, format!("purged the history of {} keys, from {first} to {last}", operations.len())))
+        let (bucket, verb) = kind;
+        Some(self.of_bucket(bucket, format!("{verb} {} keys, from {first} to {last}", operations.len())))
     }
 
     fn get<R: Row>(self, key: &R::Key) -> Option<R> {

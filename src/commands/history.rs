@@ -1,6 +1,7 @@
 //! The `cairn bucket` commands for history: its settings, diffs, deleted buckets and purges.
 
 mod job;
+mod restore;
 pub mod snapshot;
 
 use std::process::ExitCode;
@@ -39,7 +40,22 @@ pub enum HistoryCommand {
         after_help = "Examples:\n  cairn bucket diff photos 1h\n  cairn bucket diff photos monday tuesday --prefix 2026/"
     )]
     Diff(DiffArgs),
+    /// Bring back deleted objects, and keep all newer ones
+    ///
+    /// It needs the bucket's history or its versions. Without them, the error says whether the backup has the objects; see
+    /// `cairn extract --help`.
+    ///
+    /// Shows a plan and asks first. Nothing is deleted, and existing objects are replaced only with --changed. An interrupted command
+    /// can be repeated. With --json, prints the result, or the plan if nothing was restored.
+    ///
+    /// Exit code: 0 on success, 3 if objects were refused, 1 on failure.
+    #[command(
+        after_help = "Examples:\n  cairn bucket restore photos --prefix 2026/\n  cairn bucket restore photos --prefix 2026/ --to 2h --changed --dry-run"
+    )]
+    Restore(restore::RestoreArgs),
     /// Return a bucket or a prefix to an earlier moment
+    ///
+    /// It also deletes the objects that were created since. To keep them, see `cairn bucket restore --help`.
     ///
     /// It needs the bucket's history. For a deleted bucket, first see `cairn bucket undelete --help`; for a backup,
     /// `cairn restore --help`; and after a hardware failure, `cairn repair --help` or `cairn recover --help`.
@@ -66,8 +82,8 @@ pub enum HistoryCommand {
     Job(job::JobArgs),
     /// List deleted buckets that have history, or bring one back
     ///
-    /// The bucket returns empty and private, with its history. `cairn bucket rewind` refills it, and is also the command for
-    /// deleted objects. Without history, see `cairn restore --help`; after a hardware failure, `cairn repair --help` or `cairn recover --help`.
+    /// The bucket returns empty and private, with its history. `cairn bucket rewind` refills it. For deleted objects, see
+    /// `cairn bucket restore --help`. Without history, see `cairn extract --help`; after a hardware failure, `cairn repair --help` or `cairn recover --help`.
     #[command(after_help = "Examples:\n  cairn bucket undelete\n  cairn bucket undelete photos --as photos-old")]
     Undelete(UndeleteArgs),
     /// Remove the past of a key, a prefix or a deleted bucket for good, also from snapshots
@@ -177,6 +193,7 @@ pub async fn run(command: HistoryCommand) -> anyhow::Result<ExitCode> {
     match command {
         HistoryCommand::History(args) => settings(args).await?,
         HistoryCommand::Diff(args) => diff(args).await?,
+        HistoryCommand::Restore(args) => return restore::run(args).await,
         HistoryCommand::Rewind(args) => return job::rewind(args).await,
         HistoryCommand::Fork(args) => return job::fork(args).await,
         HistoryCommand::Job(args) => return job::show(args).await,
@@ -294,7 +311,11 @@ async fn undelete(UndeleteArgs { bucket, id, name, connection }: UndeleteArgs) -
         let snapshots = or_dash(Some(it.snapshots).filter(|count| *count > 0));
         table.row(&[&it.name, &it.id, &timestamp(WallTime(it.deleted_ms)), &bytes(it.bytes), &snapshots]);
     }
-    output::print(connection.json, &buckets, table.render_or("no deleted bucket has history"))
+    output::print(
+        connection.json,
+        &buckets,
+        table.render_or("no deleted bucket has history; to get its files from a backup, see `cairn extract --help`"),
+    )
 }
 
 async fn purge(PurgeArgs { bucket, key, prefix, id, yes, connection, .. }: PurgeArgs) -> anyhow::Result<()> {

@@ -32,6 +32,11 @@ impl Progress {
         self.bar.set_position(done);
     }
 
+    /// Hides the bar while `print` writes to the terminal.
+    pub fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+        self.bar.suspend(print)
+    }
+
     /// Reports an activity of unknown length.
     pub fn message(&mut self, text: &str) {
         self.show("{wide_msg}", text.to_owned());

@@ -113,6 +113,44 @@ async fn plans_diffs_and_purges_continue_across_pages() {
     assert_eq!(cli(&server, "bucket undelete"), json!([]));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_continues_across_pages_and_keeps_newer_objects() {
+    const KEYS: usize = 520;
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let s3 = server.s3();
+    let buckets = ["history", "versions", "both"];
+    for bucket in buckets {
+        s3.make_bucket(bucket).await.ok();
+    }
+    cli(&server, "bucket history history --window 1d");
+    let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    for path in ["/versions", "/both"] {
+        s3.request("PUT", path, "versioning=", &[], enabled.into()).await.ok();
+    }
+    for bucket in buckets {
+        let lose = async |key: String| {
+            s3.put(bucket, &key, key.clone().into()).await.ok();
+            s3.delete(bucket, &key).await.ok();
+        };
+        let keys = |numbers: std::ops::Range<usize>| stream::iter(numbers.map(|number| format!("a/{number}")));
+        keys(0..KEYS / 2).for_each_concurrent(32, &lose).await;
+        // The keys that were deleted so far are then only in its versions.
+        if bucket == "both" {
+            cli(&server, "bucket history both --window 1d");
+        }
+        keys(KEYS / 2..KEYS).for_each_concurrent(32, &lose).await;
+        lose("b".into()).await;
+        s3.put(bucket, "a/7", "newer".into()).await.ok();
+        let command = format!("bucket restore {bucket} --prefix a/");
+        assert_eq!(cli(&server, &format!("{command} --dry-run"))["keys"]["restore"], KEYS - 1);
+        assert_eq!(cli(&server, &format!("{command} --yes"))["restored"], KEYS - 1);
+        assert_eq!(s3.get(bucket, "a/7").await.ok(), "newer");
+        assert_eq!(s3.get(bucket, "a/99").await.ok(), "a/99");
+        assert_eq!(cli(&server, &format!("bucket restore {bucket} --yes"))["restored"], 1);
+    }
+}
+
 /// A value for each field that the OpenAPI document requires in a request to `route`.
 fn required_fields(document: &Value, route: &Route, bucket: &str) -> serde_json::Map<String, Value> {
     let operation = document["paths"][format!("{}{}", endpoints::PREFIX, route.path)].clone();
@@ -135,6 +173,9 @@ fn needed_actions(route: &Route, bucket: &'static str) -> Vec<(&'static str, &'s
         "history/fork" => Some(("s3:CreateBucket", "new")),
         "history/undelete" => Some(("s3:CreateBucket", "gone")),
         "history/moment" => None,
+        "history/restore" if route.action != "cairn:ReadHistory" => {
+            return vec![(route.action, bucket), ("cairn:ReadHistory", bucket), ("s3:ListBucket", bucket)];
+        }
         _ => (route.action == "cairn:ReadHistory").then_some(("s3:ListBucket", bucket)),
     });
     needed
@@ -229,6 +270,7 @@ async fn deny_statements_hold_for_forks_rewinds_and_diffs() {
     owner.post_admin("history/snapshots", &json!({"bucket": "live", "name": "first"})).await;
     let fork = |name| (endpoints::FORK_BUCKET.route, json!({"bucket": "live", "name": name}));
     let rewind = |prefix| (endpoints::START_REWIND.route, json!({"bucket": "live", "to": "first", "prefix": prefix}));
+    let restore = |prefix| (endpoints::RESTORE_OBJECTS.route, json!({"bucket": "live", "prefix": prefix}));
     let diff = (endpoints::DIFF_BUCKET.route, json!({"bucket": "live", "from": "first"}));
     let always = json!({});
     let tagged = json!({"StringEquals": {"s3:ExistingObjectTag/level": "secret"}});
@@ -240,6 +282,9 @@ async fn deny_statements_hold_for_forks_rewinds_and_diffs() {
         ("s3:GetObject", "live/*", &tagged, rewind("open/"), 403),
         ("s3:DeleteObject", "live/secret/*", &always, rewind(""), 403),
         ("s3:PutObject", "live/secret/*", &always, rewind("secret/a"), 403),
+        ("s3:GetObject", "live/secret/*", &always, restore(""), 403),
+        ("s3:PutObject", "live/secret/*", &always, restore("secret/a"), 403),
+        ("s3:*", "live/secret/*", &always, restore("open/"), 200),
         ("s3:ListBucketVersions", "live", &always, diff, 403),
         ("s3:PutObject", "live/*", &always, fork("minio"), 400),
         ("s3:PutObject", "live/*", &always, fork("one"), 202),

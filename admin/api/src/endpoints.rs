@@ -270,6 +270,10 @@ endpoints! {
     PLAN_REWIND: GET "history/rewind", history::PlanRewindRequest => OK history::RewindPlan, SHORT, "cairn:ReadHistory";
     /// Takes a snapshot, and starts returning a bucket or prefix to an earlier moment.
     START_REWIND: POST "history/rewind", history::StartRewindRequest => ACCEPTED history::HistoryJob, LONG, "cairn:RewindBucket";
+    /// Returns a page of the plan for restoring deleted objects, without changing anything.
+    PLAN_RESTORE: GET "history/restore", history::RestoreObjectsRequest => OK history::RestorePlan, SHORT, "cairn:ReadHistory";
+    /// Restores a page of deleted objects from history or from versions. It also requires `cairn:ReadHistory`.
+    RESTORE_OBJECTS: POST "history/restore", history::RestoreObjectsRequest => OK history::RestoredObjects, LONG, "cairn:RewindBucket";
     /// Creates a bucket, and starts filling it with the versions that another had at a moment.
     FORK_BUCKET: POST "history/fork", history::ForkRequest => ACCEPTED history::HistoryJob, LONG, "cairn:ForkBucket";
     /// Returns the running or the most recent rewind or fork of a bucket.

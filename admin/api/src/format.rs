@@ -10,6 +10,7 @@ pub mod duration;
 pub mod jobs;
 pub mod problem;
 pub mod recovery;
+pub mod restore;
 pub mod safety;
 pub mod shell;
 pub mod standby;

@@ -245,6 +245,7 @@ impl Describer<'_> {
             HistoryChange::CancelJob { .. } => "cancelled the rewind or fork".to_owned(),
             HistoryChange::Undelete(name) => format!("undeleted the bucket as {name}"),
             HistoryChange::PurgeKey(key) => format!("purged the history of the key {}", quote(key.as_str())),
+            HistoryChange::RestoreKey(restore) => format!("restored the key {}", quote(restore.key.as_str())),
             HistoryChange::Expire { .. }
             | HistoryChange::RevertKey { .. }
             | HistoryChange::CopyVersion { .. }

@@ -61,7 +61,7 @@ pub use content::{ByteRange, CompletedPart, NewContent, NewExtent, NewPlace};
 pub use description::Description;
 pub use drive::{DriveMove, Location, NewDrive};
 pub use guard::{Guard, ObjectGuard};
-pub use history::{Atomic, GROUP_MEMBERS_MAX, HistoryChange};
+pub use history::{Atomic, GROUP_MEMBERS_MAX, HistoryChange, KeyRestore, RestoreSource};
 pub use identity_change::IdentityChange;
 pub use migration::{Import, ImportPlace, MigrationChange, PruneChange};
 pub use pack::{PACK_CHANGE_EXTENTS_MAX, PackChange};

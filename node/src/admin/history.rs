@@ -3,6 +3,7 @@
 pub(super) mod deleted;
 pub(super) mod diff;
 pub(super) mod job;
+pub(super) mod restore;
 mod retention;
 pub(super) mod scope;
 

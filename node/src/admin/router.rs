@@ -131,6 +131,8 @@ pub(super) fn build(
     routes.add_with_caller(api::DIFF_BUCKET, &buckets, history::diff::diff);
     routes.add_with_caller(api::LIST_DELETED_OBJECTS, &buckets, history::diff::deleted_objects);
     routes.add_with_caller(api::PLAN_REWIND, &buckets, history::diff::plan);
+    routes.add_with_caller(api::PLAN_RESTORE, &buckets, history::restore::plan);
+    routes.add_with_caller(api::RESTORE_OBJECTS, &buckets, history::restore::restore);
     routes.add_with_caller(api::START_REWIND, &buckets, history::job::rewind);
     routes.add_with_caller(api::FORK_BUCKET, &buckets, history::job::fork);
     routes.add_with_caller(api::GET_HISTORY_JOB, &buckets, history::job::get);

@@ -6,12 +6,13 @@ use cairn_admin_api::api::history::{
     BucketRequest, ForkRequest, HistoryJob, HistoryJobKind, HistoryJobState, JobRequest, PlanRewindRequest, RewindPlan,
     StartRewindRequest,
 };
-use cairn_admin_api::client::Client;
+use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::endpoints;
 use cairn_admin_api::format::{bytes, counted, counted_phrase, timestamp};
 use cairn_core::WallTime;
 use clap::Args;
 
+use super::restore::with_backup_advice;
 use super::{MOMENTS, describe_key, parse_moment};
 use crate::commands::pasteable::with_connection;
 use crate::connection::ConnectionArgs;
@@ -71,8 +72,11 @@ pub struct JobArgs {
 pub async fn rewind(args: RewindArgs) -> anyhow::Result<ExitCode> {
     let RewindArgs { bucket, to, prefix, dry_run, yes, wait, connection } = args;
     let client = connection.client()?;
-    let plan = plan(&client, PlanRewindRequest { bucket: bucket.clone(), to, prefix: prefix.clone(), after: None });
-    let plan = plan.await?;
+    let request = PlanRewindRequest { bucket: bucket.clone(), to: to.clone(), prefix: prefix.clone(), after: None };
+    let plan = match plan(&client, request).await {
+        Ok(plan) => plan,
+        Err(error) => return Err(with_backup_advice(&client, error, &bucket, prefix.as_deref(), Some(&to)).await),
+    };
     let (text, to) = (render_plan(&bucket, prefix.as_deref(), &plan), plan.to.moment());
     if dry_run || plan.restore + plan.delete == 0 {
         output::print(connection.json, &plan, text)?;
@@ -84,7 +88,7 @@ pub async fn rewind(args: RewindArgs) -> anyhow::Result<ExitCode> {
     report((&client, connection.json), &bucket, job, wait, Some(plan.restore + plan.delete)).await
 }
 
-async fn plan(client: &Client, mut request: PlanRewindRequest) -> anyhow::Result<RewindPlan> {
+async fn plan(client: &Client, mut request: PlanRewindRequest) -> Result<RewindPlan, ClientError> {
     let (mut plan, mut progress) = (client.call(endpoints::PLAN_REWIND, &request).await?, Progress::new());
     while plan.next.is_some() {
         progress.message(&format!("planning: {} so far", counted(plan.restore + plan.delete, "key")));
@@ -110,6 +114,12 @@ fn render_plan(bucket: &str, prefix: Option<&str>, plan: &RewindPlan) -> String 
     if let more @ 1.. = keys.saturating_sub(plan.sample.len() as u64) {
         text.line(format!("  and {more} more"));
     }
+    text.append(&warnings(bucket, plan));
+    text.into()
+}
+
+pub(super) fn warnings(bucket: &str, plan: &RewindPlan) -> String {
+    let (mut text, moment) = (Text::default(), plan.to.moment());
     if plan.public > 0 {
         let objects = counted_phrase(plan.public, "object gets", "objects get");
         text.line(format!("Warning: {objects} a public ACL back."));

@@ -287,6 +287,9 @@ def test_history():
     post("history/fork", "created the fork forked", bucket="past", name="forked")
     ROOT.s3.delete_object(Bucket="past", Key="0")
     post("buckets/purge-history", "purged the history of the key 0", bucket="past", key="0")
+    ROOT.s3.put_object(Bucket="past", Key="lost")
+    ROOT.s3.delete_object(Bucket="past", Key="lost")
+    post("history/restore", "restored the key lost", bucket="past")
 
     def cancels_a_rewind():
         """A rewind can finish before it is cancelled, until the pause of its job has reached every node."""

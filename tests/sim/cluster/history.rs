@@ -4,6 +4,7 @@
 //! - Every readable index and every snapshot lists what the bucket listed then, and an alias returns the bytes.
 //! - Atomic transfers between accounts keep their sum, also after each group in the feed.
 //! - A rewind of the accounts, and a fork, end with the state that they were given.
+//! - A restore brings back a deleted key.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -14,7 +15,9 @@ use bytes::Bytes;
 use cairn_core::{BucketId, BucketName, LogIndex, ObjectKey, VersionId, WallTime};
 use cairn_metadata::View;
 use cairn_metadata::query::{self, ChangesError, ChangesRequest, ListEntry, ListRequest, Moment, MomentError};
-use cairn_state_machine::operation::{Atomic, EtagCondition, HistoryChange, NewContent, VersionChoice};
+use cairn_state_machine::operation::{
+    Atomic, EtagCondition, HistoryChange, KeyRestore, NewContent, RestoreSource, VersionChoice,
+};
 use cairn_state_machine::rows::change::end_of;
 use cairn_state_machine::rows::history::{HistoryRow, HistorySettings};
 use cairn_state_machine::rows::job::{JobRow, JobState};
@@ -44,6 +47,9 @@ const ACCOUNTS: [&str; 3] = ["accounts/a", "accounts/b", "accounts/c"];
 const FENCE: &str = "fence";
 
 const FORK: &str = "fork";
+
+/// The key that is deleted and restored.
+const NOTE: &str = "note";
 
 /// Stands for the ETag of an encrypted object, which the feed omits.
 const ENCRYPTED: [u8; 16] = [0; 16];
@@ -96,6 +102,16 @@ fn transfer(
         }
     });
     vec![Operation::Atomic(Atomic { bucket, members: 3, token: None }), debit, fence, credit]
+}
+
+fn delete_and_restore(bucket: BucketId, index: LogIndex) -> Vec<Operation> {
+    let (key, conditions) = (ObjectKey::new(NOTE).unwrap(), Conditions::default());
+    let restore =
+        KeyRestore { key: key.clone(), source: RestoreSource::History(index), replaces: None, administrator: false };
+    vec![
+        Operation::DeleteObject { bucket, key, version: VersionChoice::Newest, conditions, bypass: None },
+        Operation::History(bucket, HistoryChange::RestoreKey(restore)),
+    ]
 }
 
 pub struct HistoryClient {
@@ -184,13 +200,15 @@ impl HistoryClient {
                     let (name, index) = (BucketName::new(FORK).unwrap(), Some(index));
                     ("fork", vec![on_bucket(HistoryChange::Fork { name, index, administrator })])
                 }
-                3..6 => {
+                3..=5 => {
                     drop(view);
                     return Ok(self.read_through_alias(running, index).await);
                 }
+                7 if self.seen[&index].contains_key(NOTE) => ("restore", delete_and_restore(bucket, index)),
+                7 => ("write the note", vec![put(NOTE, 1, Conditions::default())]),
                 kind => {
                     let from = self.rng.random_range(0..ACCOUNTS.len());
-                    // Every sixth transfer is rejected.
+                    // Every fifth transfer is rejected.
                     ("transfer", transfer(bucket, &present, from, kind == 6, put))
                 }
             }

@@ -13,11 +13,23 @@ pub fn moment_at(time: WallTime) -> String {
     crate::format::timestamp(time).replace(".000Z", "Z").replace(['-', ':', '.'], "").to_lowercase()
 }
 
+/// The inverse of [`moment_at`]. `None` if the moment is not a time.
+pub fn time_of_moment(moment: &str) -> Option<WallTime> {
+    let format = time::macros::format_description!(
+        version = 2,
+        "[year][month][day]t[hour][minute][second][optional [[subsecond digits:3]]]z"
+    );
+    let time = time::PrimitiveDateTime::parse(moment, format).ok()?.assume_utc();
+    u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok().map(WallTime)
+}
+
 /// Converts an RFC 3339 time or an age such as `2h ago` to a moment. Other text is only lowercased: the server validates it.
 pub fn parse_moment(text: &str, now: WallTime) -> Result<String, &'static str> {
     if text.contains(':') {
         let time = crate::format::parse_timestamp(text);
-        return time.map(moment_at).ok_or("expected a time with a zone, such as 2026-12-25T18:00:00Z");
+        return time
+            .map(moment_at)
+            .ok_or("expected a time with a zone, such as 2026-12-25T18:00:00Z or 2026-12-25T19:00:00+01:00");
     }
     Ok(match crate::format::duration::parse(text.strip_suffix("ago").unwrap_or(text).trim_end()) {
         Ok(age) => moment_at(WallTime(now.0.saturating_sub(age.saturating_mul(1000)))),
@@ -393,6 +405,91 @@ pub struct StartRewindRequest {
     pub to: String,
     /// Only keys with this prefix.
     pub prefix: Option<String>,
+}
+
+/// Selects a page of the objects to restore.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreObjectsRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// Only keys with this prefix.
+    pub prefix: Option<String>,
+    /// The moment whose objects are restored. By default, each deleted key gets its last object. For later pages and the restore
+    /// itself, pass the `to` of the plan's first page.
+    pub to: Option<String>,
+    /// Whether to also replace the objects that have been overwritten since `to`.
+    #[serde(default)]
+    pub changed: bool,
+    /// The `index` of the plan's first page. Objects that were written later are not replaced.
+    pub planned_index: Option<u64>,
+    /// The `next` value of the previous page.
+    pub after: Option<String>,
+}
+
+/// Where restored objects come from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ObjectSource {
+    /// The bucket's history.
+    #[default]
+    History,
+    /// Its noncurrent versions.
+    Versions,
+    /// Its history, and its versions for the keys that history does not have.
+    Both,
+}
+
+/// The effect of a restore on one page of keys. A client adds up all pages to get the whole plan.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestorePlan {
+    /// Where the objects come from.
+    pub source: ObjectSource,
+    /// The requested moment, in a form that keeps its meaning.
+    pub to: Option<String>,
+    /// The log index at which the plan was made.
+    pub index: u64,
+    /// How many of the restored objects replace a current one.
+    pub replace: u64,
+    /// How long history guarantees to keep the replaced objects. Null in a versioned bucket, which keeps them as versions.
+    pub replaced_kept_seconds: Option<u64>,
+    /// The keys, as in the plan of a rewind. None is deleted.
+    pub keys: RewindPlan,
+}
+
+impl RestorePlan {
+    /// Adds the next page.
+    pub fn add(&mut self, page: Self) {
+        self.replace += page.replace;
+        self.keys.add(page.keys);
+    }
+}
+
+/// The result of restoring one page of keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoredObjects {
+    /// The number of objects that were restored.
+    pub restored: u64,
+    /// The number of keys that were left as they are, because a client has written them since the plan.
+    pub skipped: u64,
+    /// The number of keys that were refused, for example by a quota.
+    pub refused: u64,
+    /// The first few refused keys, each with the reason.
+    pub exceptions: Vec<String>,
+    /// The `after` value for the next page; null if nothing is left.
+    pub next: Option<String>,
+}
+
+impl RestoredObjects {
+    /// Adds the next page.
+    pub fn add(&mut self, page: Self) {
+        self.restored = self.restored.saturating_add(page.restored);
+        self.skipped = self.skipped.saturating_add(page.skipped);
+        self.refused = self.refused.saturating_add(page.refused);
+        self.exceptions.extend(page.exceptions);
+        self.exceptions.truncate(RewindPlan::SAMPLE_MAX);
+        self.next = page.next;
+    }
 }
 
 /// Creates a bucket with the versions that another had at a moment.

@@ -2,7 +2,9 @@
 
 use cairn_core::WallTime;
 
-use crate::api::backup::{BackupLock, BackupStatus, BackupTarget, DataBackupStatus};
+use crate::api::backup::{BackupContents, BackupLock, BackupStatus, BackupTarget, Backups, DataBackupStatus};
+use crate::api::history::time_of_moment;
+use crate::format::shell::quote;
 use crate::format::{bytes, counted, duration, timestamp};
 
 /// The name of a backup in a sentence.
@@ -185,6 +187,57 @@ pub fn needs_action(backup: &BackupStatus) -> bool {
         || !backup.nested_backups.is_empty()
         || backup.rival_index.is_some()
         || data_advice(backup).or(migration_advice(backup)).or(lock_advice(backup)).is_some()
+}
+
+/// Says whether the external backup has the objects of a moment that the bucket itself lacks, and how to get them. `contents` is
+/// `None` if the backup could not be listed.
+pub fn extraction_advice(
+    backups: &Backups,
+    contents: Option<&BackupContents>,
+    bucket: &str,
+    prefix: &str,
+    moment: Option<&str>,
+) -> String {
+    let external = backups.backups.iter().find(|backup| backup.target == BackupTarget::External);
+    let Some((backup, location)) = external.and_then(|backup| Some((backup, backup.location.as_ref()?))) else {
+        return "There is no external backup either; docs/how-to/get-a-file-back.md says what else to try".to_owned();
+    };
+    if backup.excluded_buckets.iter().any(|name| name == bucket) {
+        return "The bucket is excluded from the backup".to_owned();
+    }
+    let source = match location.rsplit_once(" at ").filter(|_| location.starts_with("s3://")) {
+        Some((url, endpoint)) => format!(
+            "{} --s3-endpoint {} --s3-access-key-file ACCESS --s3-secret-key-file SECRET",
+            quote(url),
+            quote(endpoint)
+        ),
+        None => quote(location),
+    };
+    let time = moment.and_then(time_of_moment);
+    let to = time.map_or_else(|| "TIME".to_owned(), timestamp);
+    let path = format!("{bucket}/{prefix}");
+    let mut meanings = String::new();
+    if location.starts_with("s3://") {
+        meanings += "; ACCESS and SECRET are files with the key for that bucket";
+    }
+    if time.is_none() {
+        meanings += "; TIME is shortly before the deletion";
+    }
+    let command = format!(
+        "`cairn extract {} --from {source} --key-file FILE --to {to} --output restored` (FILE is your backup key{meanings})",
+        quote(&path)
+    );
+    let Some(contents) = contents else { return format!("The backup could not be listed. To try it, run {command}") };
+    let Some(range) = contents.data_ranges.last() else {
+        return "The backup has no restore point with the data of objects".to_owned();
+    };
+    let [first, last] = [&range.first, &range.last].map(|point| WallTime(point.time_ms));
+    let period = format!("{} to {}", timestamp(first), timestamp(last));
+    match time {
+        Some(time) if time < first => format!("The backup does not have that moment either; it covers {period}"),
+        Some(time) if time <= last => format!("The backup has that moment. To get its files, run {command}"),
+        _ => format!("The backup covers {period}. To get its files, run {command}"),
+    }
 }
 
 #[cfg(test)]

@@ -39,8 +39,8 @@ impl Generator {
         Some(Request { admin: Some(call), place: Place::default(), account: 0, ..base })
     }
 
-    /// A random request to a history endpoint. It never changes an object: a rewind is limited to a prefix without keys, and a
-    /// fork names a bucket that already exists.
+    /// A random request to a history endpoint. It never changes an object: a rewind or a restore is limited to a prefix without
+    /// keys, and a fork names a bucket that already exists.
     pub fn history_request(&self, base: Request) -> Option<Request> {
         let is_on_live_bucket =
             |path: &str| path.starts_with("history/") && !matches!(path, "history/deleted" | "history/undelete");
@@ -52,7 +52,7 @@ impl Generator {
             (_, "moment") => json!({"at": "old"}),
             (_, "diff") => json!({"from": "old", "prefix": prefix}),
             (_, "activity" | "deleted-objects") => json!({"prefix": prefix}),
-            (_, "rewind") => json!({"to": "old", "prefix": prefix}),
+            (_, "rewind" | "restore") => json!({"to": "old", "prefix": prefix}),
             (_, "fork") => json!({"name": BUCKETS[1 - base.place.bucket]}),
             _ => json!({}),
         };

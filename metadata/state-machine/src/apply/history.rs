@@ -6,6 +6,7 @@
 pub(crate) mod expire;
 pub(crate) mod job;
 pub(crate) mod record;
+mod restore;
 pub(crate) mod usage;
 
 use core::ops::Range;
@@ -83,6 +84,7 @@ pub(crate) fn change(
         HistoryChange::PurgeKey(key) => expire::purge_key(rows, context, bucket, key),
         HistoryChange::Expire { low_on_space } => expire::step(rows, context, bucket, *low_on_space),
         HistoryChange::RevertKey { step, key } => job::revert_key(rows, context, (bucket, *step), key),
+        HistoryChange::RestoreKey(restore) => restore::restore_key(rows, context, bucket, restore),
         HistoryChange::CopyVersion { step, key, version } => {
             job::copy_version(rows, context, (bucket, *step), key, *version)
         }

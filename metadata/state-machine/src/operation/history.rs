@@ -146,6 +146,33 @@ pub enum HistoryChange {
     /// Records changes for a listener, during the next [`LISTEN_SECONDS`](crate::rows::history::LISTEN_SECONDS).
     #[n(13)]
     Listen,
+    /// From version 13.
+    #[n(14)]
+    RestoreKey(#[n(0)] KeyRestore),
+}
+
+/// Writes an earlier object of a key again. It is rejected if the bucket would lose the data that it replaces.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct KeyRestore {
+    #[n(0)]
+    pub key: ObjectKey,
+    #[n(1)]
+    pub source: RestoreSource,
+    /// The revision of the key's current object, or `None` if it has none. Any other state is rejected with `Conflict`.
+    #[n(2)]
+    pub replaces: Option<VersionId>,
+    #[n(3)]
+    pub administrator: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum RestoreSource {
+    /// The key's object at a readable index of the bucket's history.
+    #[n(0)]
+    History(#[n(0)] LogIndex),
+    /// A noncurrent version.
+    #[n(1)]
+    Version(#[n(0)] VersionId),
 }
 
 impl HistoryChange {
@@ -169,6 +196,7 @@ impl HistoryChange {
             Self::Expire { low_on_space } => ("ExpireHistory", None, format!("low_on_space={low_on_space}")),
             Self::RevertKey { key, .. } => ("RevertKey", Some(key), String::new()),
             Self::CopyVersion { key, version, .. } => ("CopyVersion", Some(key), format!("version={version}")),
+            Self::RestoreKey(restore) => ("RestoreKey", Some(&restore.key), String::new()),
             Self::Listen => ("Listen", None, String::new()),
             Self::AdvanceJob { cursor, .. } => ("AdvanceJob", None, format!("finished={}", cursor.is_none())),
         }

@@ -15,6 +15,7 @@ impl Operation {
             Self::AddWebsiteHost(..)
             | Self::RemoveWebsiteHost(..)
             | Self::ReplaceCredentialSalt(_)
+            | Self::History(_, super::HistoryChange::RestoreKey(_))
             | Self::RecordRequest(..) => RELEASE_0_4_VERSION,
             Self::Identity(changes) if changes.iter().any(IdentityChange::restricts_key) => RELEASE_0_4_VERSION,
             Self::Receive(_, Received::Setting(operation)) => operation.min_version(),

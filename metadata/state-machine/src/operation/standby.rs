@@ -266,6 +266,7 @@ impl Operation {
                 | HistoryChange::Fork { .. } => Scope::Setting,
                 HistoryChange::StartRewind { .. }
                 | HistoryChange::RevertKey { .. }
+                | HistoryChange::RestoreKey(_)
                 | HistoryChange::CopyVersion { .. }
                 | HistoryChange::AdvanceJob { .. } => Scope::Objects,
                 HistoryChange::CreateSnapshot { .. }

@@ -4,6 +4,7 @@ use cairn_admin_api::api::history::{
     ActivityRequest, BucketActivity, DeletedObject, DeletedObjectPage, DeletedObjectsRequest, DiffPage, DiffRequest,
     KeyChange, KeyDiff, PlanRewindRequest, ResolvedMoment, RewindPlan,
 };
+use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_core::{BucketId, LogIndex, ObjectKey};
 use cairn_iam::acl;
 use cairn_identity::Caller;
@@ -11,13 +12,14 @@ use cairn_metadata::query::{self, DeletedEntry, DiffEntry, Moment};
 use cairn_state_machine::Row;
 use cairn_state_machine::past::AsOf;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage, Versioning};
+use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::lifecycle::TABLES_PREFIX;
 use cairn_state_machine::rows::limit::{HistoryUsageRow, LimitRow};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 
-use super::scope::{Deps, Scope};
-use crate::api_error::{Result, invalid};
+use super::scope::{Deps, Scope, no_history};
+use crate::api_error::{AdminError, Result, invalid};
 
 const PAGE_MAX: usize = 1000;
 const DELETED_PAGE_MAX: usize = 100;
@@ -82,14 +84,29 @@ pub async fn deleted_objects(deps: Deps, caller: Caller, request: DeletedObjects
 pub async fn plan(deps: Deps, caller: Caller, request: PlanRewindRequest) -> Result<RewindPlan> {
     let (scope, prefix) = (deps.open(&caller).await?, request.prefix.unwrap_or_default());
     let (id, row) = scope.listable_bucket(&request.bucket, &prefix)?;
+    // Clients take this code as the sign to look in the backup.
+    if HistoryRow::get(&scope.view, &id)?.is_none_or(|history| history.settings.is_none()) {
+        return Err(AdminError(ApiError { code: ErrorCode::HistoryExpired, ..no_history(&request.bucket).0 }));
+    }
     let to = scope.resolve((id, &row), &request.to)?;
     let (entries, next) = page(&scope, (id, &prefix), [scope.view.index().0, to.index], request.after)?;
+    plan_of(&scope, (id, &row), to, &entries, next)
+}
+
+/// Sums up one page of the differences from the present to `to`.
+pub(super) fn plan_of(
+    scope: &Scope,
+    (id, row): (BucketId, &BucketRow),
+    to: ResolvedMoment,
+    entries: &[DiffEntry],
+    next: Option<String>,
+) -> Result<RewindPlan> {
     let sample = entries.iter().take(RewindPlan::SAMPLE_MAX).map(describe).collect();
-    let (quota_free_bytes, quota_free_objects) = free_quota(&scope, id, &row)?;
+    let (quota_free_bytes, quota_free_objects) = free_quota(scope, id, row)?;
     let mut plan = RewindPlan { to, sample, next, quota_free_bytes, quota_free_objects, ..RewindPlan::default() };
-    plan.restore_free_bytes = free_beside_history(&scope, &row)?;
+    plan.restore_free_bytes = free_beside_history(scope, row)?;
     plan.changes_tables = entries.iter().any(|entry| entry.key.as_str().starts_with(TABLES_PREFIX));
-    for DiffEntry { from: current, to: wanted, .. } in &entries {
+    for DiffEntry { from: current, to: wanted, .. } in entries {
         count(&mut plan, row.versioning, current.as_ref(), wanted.as_ref());
     }
     Ok(plan)

@@ -95,7 +95,7 @@ pub fn no_history(name: &str) -> AdminError {
     conflict(format_args!("history is off; enable it with `cairn bucket history {name} --window 7d`"))
 }
 
-fn explain(rejection: &Rejection, name: &str) -> AdminError {
+pub fn explain(rejection: &Rejection, name: &str) -> AdminError {
     let error = |code, advice: &str| AdminError(ApiError::new(code, format_args!("{rejection}{advice}")));
     match rejection {
         Rejection::NoHistory => no_history(name),

@@ -32,6 +32,13 @@ impl World {
             ("POST", "history/rewind") => {
                 !hides_past & !any([READS, WRITES], |actions| on_key(actions, request.prefix))
             }
+            ("POST", "history/restore") => {
+                self.permits(&need("cairn:ReadHistory"))
+                    & self.permits(&listing("s3:ListBucket"))
+                    & !self.denies(&listing("s3:ListBucketVersions"))
+                    & !hides_past
+                    & !any([READS, WRITES], |actions| on_key(actions, request.prefix))
+            }
             ("POST", "history/fork") => {
                 let fork = Place { bucket: 1 - place.bucket, ..Place::default() }.arn();
                 let writing = |key| self.examine(&need("s3:PutObject"), &format!("{fork}/{key}"), &[]).denied;

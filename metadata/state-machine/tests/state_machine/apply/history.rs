@@ -5,7 +5,7 @@ mod quotas;
 
 use core::ops::ControlFlow;
 
-use cairn_state_machine::operation::HistoryChange;
+use cairn_state_machine::operation::{HistoryChange, KeyRestore, RestoreSource};
 use cairn_state_machine::past::{AsOf, PastRows};
 use cairn_state_machine::rows::acl::{Acl, Grant, Grantee, Permission};
 use cairn_state_machine::rows::bucket::{Quota, Versioning};
@@ -42,6 +42,11 @@ pub(super) fn fork(name: &str, index: Option<LogIndex>, administrator: bool) -> 
 
 pub(super) fn rewind(index: LogIndex, administrator: bool) -> HistoryChange {
     HistoryChange::StartRewind { index, prefix: String::new(), administrator }
+}
+
+fn restore(name: &str, source: RestoreSource, current: Option<ObjectRow>) -> HistoryChange {
+    let replaces = current.map(|row| row.revision());
+    HistoryChange::RestoreKey(KeyRestore { key: key(name), source, replaces, administrator: false })
 }
 
 pub(super) fn tag(bucket: BucketId, name: &str, version: VersionChoice, value: &str) -> Operation {
@@ -158,6 +163,35 @@ fn rewind_skips_later_writes_and_can_be_undone() {
     harness.accept(bucket, rewind(undo.index, false));
     harness.revert(bucket, &["a", "b", "c"]);
     assert_eq!(objects(&harness), before);
+}
+
+#[test]
+fn restore_does_not_replace_a_write_that_its_plan_has_not_seen() {
+    let (mut harness, bucket) = with_history(100, 100);
+    harness.put(bucket, "a");
+    let (source, first) = (RestoreSource::History(harness.index), harness.newest(bucket, "a").unwrap());
+    harness.put(bucket, "a");
+    let planned = harness.newest(bucket, "a");
+    harness.put(bucket, "a");
+    for stale in [None, planned] {
+        assert_eq!(rejection(&harness.change(bucket, restore("a", source, stale))), Some(&Rejection::Conflict));
+    }
+    harness.accept(bucket, restore("a", source, harness.newest(bucket, "a")));
+    assert_eq!(harness.newest(bucket, "a").unwrap().kind, first.kind);
+}
+
+#[test]
+fn restore_replaces_only_an_object_that_the_bucket_keeps() {
+    let (mut harness, bucket) = with_history(100, 0);
+    harness.put(bucket, "a");
+    let source = RestoreSource::History(harness.index);
+    harness.put(bucket, "a");
+    assert!(is_malformed(&harness.change(bucket, restore("a", source, harness.newest(bucket, "a")))));
+    harness.one(GATEWAY, delete(bucket, "a"));
+    let mut suspended = harness.clone();
+    harness.accept(bucket, restore("a", source, None));
+    suspended.one(GATEWAY, Operation::SetVersioning { id: bucket, versioning: Versioning::Suspended });
+    assert!(is_malformed(&suspended.change(bucket, restore("a", source, None))));
 }
 
 #[test]

@@ -2,7 +2,9 @@
 
 use cairn_core::request::PrincipalName;
 use cairn_state_machine::batch::{Author, RELEASE_0_4_VERSION};
-use cairn_state_machine::operation::{IdentityChange, Received, StandbyChange};
+use cairn_state_machine::operation::{
+    HistoryChange, IdentityChange, KeyRestore, Received, RestoreSource, StandbyChange,
+};
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::change::ChangeRow;
 use cairn_state_machine::rows::config::BucketConfig;
@@ -105,7 +107,16 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ..SyncReport::new(WallTime(1), false, None)
     };
     let two_primaries = SyncReport { has_two_primaries: Some(true), ..SyncReport::new(WallTime(1), false, None) };
+    let restore = |source, replaces| {
+        let key = ObjectKey::new("a").unwrap();
+        Operation::History(
+            BUCKET,
+            HistoryChange::RestoreKey(KeyRestore { key, source, replaces, administrator: false }),
+        )
+    };
     vec![
+        ("restore_key_from_history", restore(RestoreSource::History(LogIndex(8)), None)),
+        ("restore_key_from_version", restore(RestoreSource::Version(POSITION), Some(POSITION))),
         (
             "receive_permissions",
             Operation::Receive(fence, Received::Permissions(BUCKET, vec![BucketConfig::Policy("{}".into())])),

@@ -35,6 +35,7 @@ enum Kind {
     Expire,
     Purge,
     Rewind,
+    Restore,
     Fork,
     Cancel,
     DeleteBucket,
@@ -53,6 +54,8 @@ struct Request {
 #[derive(Debug, Clone)]
 enum Step {
     Entry(Vec<Request>),
+    /// An entry with only a restore, whose result can therefore be checked.
+    Restore(Request),
     Wait(u64),
     /// Each running job processes this many keys.
     Work(usize),
@@ -64,13 +67,14 @@ fn step() -> impl Strategy<Value = Step> {
         [Put; 12].as_slice(),
         &[Expire; 6],
         &[Tag, Delete, DeleteVersion, Group].repeat(4),
-        &[CopyFromPast, Versioning, Snapshot, DeleteSnapshot, Configure, Rewind, Undelete].repeat(2),
+        &[CopyFromPast, Versioning, Snapshot, DeleteSnapshot, Configure, Rewind, Restore, Undelete].repeat(2),
         &[PutIfAbsent, Feed, Purge, Fork, Cancel, DeleteBucket],
     ];
     let bucket = prop_oneof![5 => Just(0), 1 => 0usize..4];
     let request = (prop::sample::select(kinds.concat()), bucket, 0..KEYS.len(), 0usize..720)
         .prop_map(|(kind, bucket, key, number)| Request { kind, bucket, key, number });
     prop_oneof![
+        2 => request.clone().prop_map(|request| Step::Restore(Request { kind: Restore, ..request })),
         8 => prop::collection::vec(request, 1..5).prop_map(Step::Entry),
         1 => (1u64..12).prop_map(Step::Wait),
         1 => (1..=KEYS.len()).prop_map(Step::Work),
@@ -180,6 +184,13 @@ impl Model {
             Kind::Expire => history(HistoryChange::Expire { low_on_space: !administrator }),
             Kind::Purge => history(HistoryChange::PurgeKey(key(name))),
             Kind::Rewind => history(HistoryChange::StartRewind { index, prefix: String::new(), administrator }),
+            Kind::Restore => {
+                let source = match choice {
+                    VersionChoice::Exactly(version) if number % 4 == 0 => RestoreSource::Version(version),
+                    _ => RestoreSource::History(index),
+                };
+                history(restore(name, source, current(&self.harness.rows, bucket, name)))
+            }
             Kind::Fork => {
                 history(fork(&format!("fork-{}", request.key), (number % 2 == 1).then_some(index), administrator))
             }
@@ -206,6 +217,28 @@ impl Model {
         requests.iter().for_each(|request| self.plan(*request, stripe, &mut operations));
         operations.push(Operation::FinalizeStripe { id: stripe });
         self.entry(operations);
+    }
+
+    /// Checks that the key gets the object of the source, and that the bucket keeps every version that it had.
+    fn restore(&mut self, request: Request) {
+        let (before, name, mut operations) = (self.harness.clone(), KEYS[request.key], Vec::new());
+        let stripe = StripeId(self.harness.write(GATEWAY));
+        self.plan(request, stripe, &mut operations);
+        let Operation::History(bucket, HistoryChange::RestoreKey(change)) = operations[0].clone() else { panic!() };
+        if self.entry(operations) != [Outcome::Done] {
+            return;
+        }
+        let (old, new) = (versions(&before.rows, bucket, name), versions(&self.harness.rows, bucket, name));
+        let wanted = match change.source {
+            RestoreSource::History(index) if self.is_purged(bucket, &change.key, index) => return,
+            RestoreSource::History(index) => current(&self.copies[&index], bucket, name),
+            RestoreSource::Version(version) => old.iter().find(|row| row.version == version).cloned(),
+        };
+        assert_eq!(new[0].kind, wanted.unwrap().kind);
+        let is_kept = |row: &ObjectRow| row.object().is_none() || new.iter().any(|it| it.version == row.version);
+        // `check_past` has compared what history keeps.
+        let settings = self.harness.get::<HistoryRow>(&bucket).and_then(|history| history.settings);
+        assert!(old.iter().all(is_kept) || settings.is_some_and(|settings| settings.guaranteed > 0));
     }
 
     fn entry(&mut self, operations: Vec<Operation>) -> Vec<Outcome> {
@@ -420,6 +453,7 @@ proptest! {
         for step in &steps {
             match step {
                 Step::Entry(requests) => model.requests(requests),
+                Step::Restore(request) => model.restore(*request),
                 Step::Wait(seconds) => model.harness.index.0 += seconds,
                 Step::Work(keys) => model.work(*keys),
             }
