@@ -14,6 +14,7 @@ mod drive;
 mod du;
 mod env;
 mod explain;
+mod extract;
 mod grammar;
 mod health;
 mod help;
@@ -333,9 +334,23 @@ enum Command {
         after_help = "Examples:\n  cairn recover --config /etc/cairn/cairn.toml --dry-run\n  cairn recover --config /etc/cairn/cairn.toml\n  cairn recover --config /etc/cairn/cairn.toml --scan\n  cairn recover --scan /mnt/disk-1 /mnt/disk-2 /mnt/disk-3 /mnt/disk-4\n  cairn recover --config /etc/cairn/cairn.toml --before 5120\n  cairn recover cairn-data/drive-* --state cairn-data --before 5120\n  cairn recover status\n  cairn recover finish"
     )]
     Recover(Box<recover::RecoverArgs>),
+    /// Get ordinary files out of a backup, or out of the drives of a stopped server
+    ///
+    /// It needs no server and changes nothing at its source. Without --output, it lists the buckets, or the objects of one. Every
+    /// byte is verified, and each file gets its object's time. No existing file is replaced, and the same command continues after
+    /// an interruption.
+    ///
+    /// A key that cannot be a file name gets another name, which is printed; see docs/reference/extract.md. If the bucket has
+    /// history or versions, `cairn bucket restore` is quicker.
+    ///
+    /// Exit code: 0 on success, 3 if some objects were skipped, 1 on failure.
+    #[command(
+        after_help = "Examples:\n  cairn extract --from /mnt/backup --key-file backup.key\n  cairn extract photos/2026 --from s3://backups/cairn --key-file backup.key --to 3d --output restored\n  cairn extract --drives /mnt/disk-1 /mnt/disk-2 /mnt/disk-4 /mnt/disk-6 --master-keys master.keys --output all"
+    )]
+    Extract(Box<extract::ExtractArgs>),
     /// Restore an external backup, onto new drives or the cluster's own
     ///
-    /// It replaces everything. For one bucket, see `cairn bucket rewind --help` or `cairn bucket undelete --help`; if the drives
+    /// It replaces everything. For some files or one bucket, see `cairn extract --help` or `cairn bucket restore --help`; if the drives
     /// are intact, `cairn recover --help`; and for one failed drive, `cairn repair --help`.
     ///
     /// Run it on one stopped node, with the settings of `cairn server`. It reads and verifies the backup, shows what may be lost, and
@@ -454,6 +469,7 @@ impl Cli {
             Command::Kms(command) => client(kms::run(command)),
             Command::Sso(command) => client(sso::run(command)),
             Command::Recover(args) => recover::recover(*args),
+            Command::Extract(args) => extract::run(&args),
             Command::Restore(args) => recover::restore(&args),
             Command::Bench(args) => bench::run(&args),
             Command::Man { dir } => help::write_manual(&dir).map(|()| ExitCode::SUCCESS),

@@ -8,6 +8,7 @@ pub mod config;
 mod control;
 pub mod drives;
 pub mod environment;
+pub mod extract;
 pub mod fault_injection;
 pub mod faults;
 pub mod file_limit;

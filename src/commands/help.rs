@@ -18,7 +18,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         &["dev", "server", "status", "console", "env", "bucket", "user", "drive", "backup", "alert", "du", "top"],
     ),
     ("Find a problem", &["explain", "health", "log", "trace", "jobs", "unreadable", "placement", "audit", "report"]),
-    ("Protect and recover", &["snapshot", "standby", "scrub", "repair", "restore", "recover"]),
+    ("Protect and recover", &["snapshot", "standby", "scrub", "repair", "extract", "restore", "recover"]),
     ("Clusters", &["node", "zone", "rebalance", "raft", "secret", "upgrade"]),
     ("Storage", &["profile", "limit", "kms", "tables", "commit", "website"]),
     ("Other servers", &["migrate", "target", "notification", "replication"]),

@@ -17,6 +17,7 @@ mod diagnostics;
 mod disaster;
 mod divergence;
 mod draining;
+mod extract;
 mod formation;
 mod full;
 mod growing;

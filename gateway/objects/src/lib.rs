@@ -39,7 +39,9 @@ pub use error::{BoxError, ObjectError, UploadError};
 pub use lookup::ObjectVersion;
 pub use manifest::{PendingManifest, UploadRef};
 pub use outcome::last_or_first_rejection;
-pub use read::{ObjectBody, ObjectReader, ObjectStream, PackReadError, PackReader, ReadAborted, ReadSource};
+pub use read::{
+    ObjectBody, ObjectReader, ObjectStream, PackReadError, PackReader, ReadAborted, ReadSource, decode_stored, locate,
+};
 pub use store::{ObjectStore, StoreConfig};
 pub use upload::{ByteStream, FinishedUpload, TrailerSource, UploadBody};
 pub use write::Stored;

@@ -264,45 +264,14 @@ impl ObjectReader {
         }
     }
 
-    /// Decrypts and decompresses the stored bytes in `parts`, and returns the object's bytes in `range`.
     async fn decode(
         &self,
         source: &ReadSource,
         location: &LocatedRange,
         range: &Range<u64>,
-        mut parts: Vec<Bytes>,
+        parts: Vec<Bytes>,
     ) -> Result<Vec<Bytes>, ObjectError> {
-        if let Some(cipher) = source.cipher.clone() {
-            parts = vec![self.decrypt(cipher, location.extent, location.stored(range).start.into(), parts).await];
-        }
-        let Some(frames) = location.frames.clone() else { return Ok(parts) };
-        let logical = location.in_extent(range);
-        let work_bytes = frames.overlapping(logical.clone()).map(|(frame, _)| frame.len()).sum();
-        let decompress = move || compression::decode_range(&frames, logical, &Buffers::shared().join(parts));
-        let decoded = self.pool.run(work_bytes, decompress).await;
-        let corrupt =
-            |error: InvalidFrame| RowError::Corrupt { key: location.extent.to_string(), reason: error.to_string() };
-        Ok(vec![decoded.map_err(corrupt)?])
-    }
-
-    /// Decrypts bytes that start at offset `begin` of an extent.
-    async fn decrypt(&self, cipher: DataKey, extent: ExtentId, begin: u64, parts: Vec<Bytes>) -> Bytes {
-        let length: usize = parts.iter().map(Bytes::len).sum();
-        let decrypt = move || {
-            let mut plaintext = Buffers::shared().take(length);
-            let mut at = 0;
-            for read_part in parts {
-                cipher.apply(
-                    extent,
-                    begin + at as u64,
-                    &read_part,
-                    &mut plaintext.as_full_slice()[at..at + read_part.len()],
-                );
-                at += read_part.len();
-            }
-            plaintext.into_bytes()
-        };
-        self.pool.run(length, decrypt).await
+        decode_stored(&self.pool, source.cipher.as_ref(), location, range, parts).await
     }
 
     /// Rereads a range from its locations in a fresh view. This returns the same version, because extents can move but
@@ -335,8 +304,49 @@ impl ObjectReader {
     }
 }
 
+/// Decrypts and decompresses the stored bytes in `parts`, and returns the object's bytes in `range`.
+pub async fn decode_stored(
+    pool: &CodingPool,
+    cipher: Option<&DataKey>,
+    location: &LocatedRange,
+    range: &Range<u64>,
+    mut parts: Vec<Bytes>,
+) -> Result<Vec<Bytes>, ObjectError> {
+    if let Some(cipher) = cipher.cloned() {
+        parts = vec![decrypt(pool, cipher, location.extent, location.stored(range).start.into(), parts).await];
+    }
+    let Some(frames) = location.frames.clone() else { return Ok(parts) };
+    let logical = location.in_extent(range);
+    let work_bytes = frames.overlapping(logical.clone()).map(|(frame, _)| frame.len()).sum();
+    let decompress = move || compression::decode_range(&frames, logical, &Buffers::shared().join(parts));
+    let decoded = pool.run(work_bytes, decompress).await;
+    let corrupt =
+        |error: InvalidFrame| RowError::Corrupt { key: location.extent.to_string(), reason: error.to_string() };
+    Ok(vec![decoded.map_err(corrupt)?])
+}
+
+/// Decrypts bytes that start at offset `begin` of an extent.
+async fn decrypt(pool: &CodingPool, cipher: DataKey, extent: ExtentId, begin: u64, parts: Vec<Bytes>) -> Bytes {
+    let length: usize = parts.iter().map(Bytes::len).sum();
+    let decrypt = move || {
+        let mut plaintext = Buffers::shared().take(length);
+        let mut at = 0;
+        for read_part in parts {
+            cipher.apply(
+                extent,
+                begin + at as u64,
+                &read_part,
+                &mut plaintext.as_full_slice()[at..at + read_part.len()],
+            );
+            at += read_part.len();
+        }
+        plaintext.into_bytes()
+    };
+    pool.run(length, decrypt).await
+}
+
 /// Returns one or more contiguous locations, beginning at the start of the range.
-pub(crate) fn locate<S: RowSource + ?Sized>(
+pub fn locate<S: RowSource + ?Sized>(
     rows: &S,
     content: &Content,
     range: Range<u64>,

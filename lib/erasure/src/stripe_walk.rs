@@ -65,6 +65,15 @@ impl StripeWalk {
 }
 
 impl FoundStripe {
+    /// The chunks of one stripe, or `None` if no drive has any.
+    pub async fn find(drives: &Drives, id: StripeId) -> Option<Self> {
+        let mut walk = match id.0.counter.checked_sub(1) {
+            Some(counter) => StripeWalk::after(StripeId(WriteId { counter, ..id.0 })),
+            None => StripeWalk::from_session(id.0.session),
+        };
+        walk.next_page(drives).await.into_iter().next().filter(|found| found.id == id)
+    }
+
     /// Reads the stripe's shape from the chunk headers. Returns `None` if the chunks with readable headers cannot decode the
     /// stripe.
     pub async fn placement(&self, drives: &Drives) -> Option<StripePlacement> {

@@ -186,7 +186,7 @@ impl Shipper {
 
     async fn run(mut self, stop: CancellationToken) {
         let mut due = Instant::now() + self.config.interval;
-        let mut configured = None;
+        let (mut configured, mut has_tried) = (None, false);
         let idle = self.client().idle().clone();
         while stop.run_until_cancelled(idle.sleep(POLL_INTERVAL.min(self.config.interval))).await.is_some() {
             let settings = match self.assignment(&self.client().read_stale()) {
@@ -201,11 +201,16 @@ impl Shipper {
             };
             if Instant::now() >= due || settings != configured {
                 due = Instant::now() + self.config.interval;
-                configured = settings;
+                (configured, has_tried) = (settings, true);
                 stop.run_until_cancelled(self.round_or_warn()).await;
             }
         }
-        if self.listing.is_some() && tokio::time::timeout(LAST_ROUND_TIMEOUT, self.round_or_warn()).await.is_err() {
+        // A server that stops before its first round also ships to the drives, so that `cairn extract` finds its writes there.
+        let is_first_round = !has_tried
+            && self.target == BackupTarget::Drives
+            && matches!(self.assignment(&self.client().read_stale()), Ok(Some(_)));
+        let is_working = self.listing.is_some() || is_first_round;
+        if is_working && tokio::time::timeout(LAST_ROUND_TIMEOUT, self.round_or_warn()).await.is_err() {
             tracing::info!(
                 backup = self.target.name(),
                 "the newest metadata changes were not backed up before the shutdown"

@@ -71,7 +71,9 @@ impl Catalog {
             };
         }
         let mut complete = points.iter().filter(|point| point.is_complete);
-        let describe = |point: &DataPoint| format!("index {} ({})", point.index.0, date(point.time));
+        // A time that is rounded down to seconds would be before its point, so `--to` would refuse it.
+        let exact_date = |time: WallTime| humantime::format_rfc3339_millis(time.min(WallTime::LATEST).to_system());
+        let describe = |point: &DataPoint| format!("index {} ({})", point.index.0, exact_date(point.time));
         let available = match complete.clone().next().zip(complete.next_back()) {
             Some((first, last)) => format!("`--to` can restore {} to {}", describe(first), describe(last)),
             None if !points.is_empty() => "its points are incomplete, because the first upload had not finished or some data was unreadable. `--force` restores what it has".to_owned(),
