@@ -1,7 +1,7 @@
-// The list of a folder: the selection, the menu of a row, the search and the time slider. See src/pages/objects/browse.rs.
+// The list of a folder: the selection, the menu of a row and the time slider. See src/pages/objects/browse.rs.
 "use strict";
 
-// Selection, menu and search
+// Selection and menu
 (() => {
   const boxes = () => [...document.querySelectorAll(".browser td input")];
   const selected = () => boxes().filter((box) => box.checked);
@@ -18,6 +18,13 @@
   }
 
   cairn.on("change", "[data-select-all]", (all) => boxes().forEach((box) => (box.checked = all.checked)));
+  // Shift extends a click to all rows up to the one that was clicked before.
+  let anchor = null;
+  cairn.on("click", ".browser td input", (box, event) => {
+    const [from, to] = [anchor, box].map((it) => boxes().indexOf(it)).sort((a, b) => a - b);
+    if (event.shiftKey && from >= 0) boxes().slice(from, to + 1).forEach((other) => (other.checked = box.checked));
+    anchor = box;
+  });
   cairn.on("change", ".browser table", showSelection);
   document.addEventListener("cairn:refresh", showSelection);
   addEventListener("pageshow", showSelection);
@@ -58,12 +65,6 @@
       field?.setSelectionRange(0, field.value.replace(/(.)\.\w+$/, "$1").length);
     };
     cairn.whileBusy(button, open).catch((error) => cairn.notify(error.message, "danger"));
-  });
-
-  // A hidden field would not keep the control characters of the prefix.
-  cairn.on("submit", "[data-search]", (form, event) => {
-    event.preventDefault();
-    location.assign(`${form.dataset.search}&${new URLSearchParams(new FormData(form))}`);
   });
 })();
 

@@ -168,6 +168,23 @@ const cairn = (() => {
     });
   });
 
+  // A hidden field would not keep the control characters of a prefix.
+  on("submit", "[data-search]", (form, event) => {
+    event.preventDefault();
+    location.assign(`${form.dataset.search}&${new URLSearchParams(new FormData(form))}`);
+  });
+
+  // A key focuses the field, or follows the link, that names it in `data-key`. Elements that use keys themselves come first.
+  document.addEventListener("keydown", (event) => {
+    const isTaken = event.target.closest("input:not([type=checkbox]), select, textarea, audio, video, pre, dialog");
+    const isScrolling = event.key.startsWith("Arrow") && event.target.closest(".table");
+    if (isTaken || isScrolling || event.ctrlKey || event.metaKey || event.altKey) return;
+    const target = all("[data-key]").find((it) => it.dataset.key === event.key);
+    if (!target) return;
+    event.preventDefault();
+    target.matches("input") ? target.focus() : target.click();
+  });
+
   // The form must still be in the document when the browser submits it.
   on("submit", "form[data-download]", (form) => setTimeout(() => form.closest("dialog")?.close()));
 

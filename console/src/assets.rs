@@ -36,6 +36,7 @@ static ASSETS: &[Asset] = &[
     asset!("console.js", SCRIPT, "console.js"),
     asset!("charts.js", SCRIPT, "vendor/uPlot.iife.min.js", "charts.js"),
     asset!("upload.js", SCRIPT, "browse.js", "upload.js"),
+    asset!("search.js", SCRIPT, "search.js"),
     asset!("trace.js", SCRIPT, "trace.js"),
     asset!("icons.svg", SVG, "vendor/icons.svg"),
     asset!("logo.svg", SVG, "logo.svg"),

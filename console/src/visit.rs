@@ -38,7 +38,7 @@ const QUERY_BYTES_MAX: usize = 16 * 1024;
 
 /// The parameters that are part of an object's name. Pages repeat them for each row or folder, so they may be no longer than an
 /// object key.
-const KEY_PARAMETERS: [&str; 5] = ["bucket", "key", "prefix", "search", "at"];
+const KEY_PARAMETERS: [&str; 5] = ["bucket", "key", "prefix", "text", "at"];
 pub const KEY_BYTES_MAX: usize = 1024;
 
 /// The state that all requests to the console share.

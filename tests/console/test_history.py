@@ -40,11 +40,15 @@ def expect_names(tab, *names):
     expect(tab.locator(".browser tbody a bdi")).to_have_text(list(names))
 
 
+def unfold_slider(page):
+    page.get_by_text("Go back in time").click()
+
+
 def test_settings_are_saved_as_by_their_commands(server, tab):
     for bucket in ["settings", "commands"]:
         server.s3.create_bucket(Bucket=bucket)
     tab.open("objects", bucket="settings")
-    expect(tab.get_by_role("slider")).to_have_count(0)
+    expect(tab.locator(".timeline")).to_have_count(0)
     follow(tab, tab.link("History"))
     tab.open_dialog("Enable history")
     tab.enter({"Window": "a week"})
@@ -74,6 +78,8 @@ def test_slider_shows_a_read_only_past(server, tab):
     tab.open("objects", bucket="slider", prefix="docs/")
     expect_names(tab, "added.txt", "changed.txt")
     slider = tab.get_by_role("slider", name="Time")
+    expect(slider).to_be_hidden()
+    unfold_slider(tab)
     slider.press("Home")
     expect_names(tab, "changed.txt", "deleted.txt")
     tab.expect_text("Read-only")
@@ -111,6 +117,7 @@ def test_marks_and_the_time_field_move_the_slider(server, tab):
     tab.open("objects", bucket="marks", prefix="never/")
     expect(tab.locator("[data-change]")).to_have_count(0)
     tab.open("objects", bucket="marks", prefix="late/")
+    unfold_slider(tab)
     tab.locator("[data-change]").click()
     tab.expect_text("Nothing here at that moment")
 
@@ -120,6 +127,7 @@ def test_marks_and_the_time_field_move_the_slider(server, tab):
     with tab.context.browser.new_context(timezone_id="Asia/Tokyo", storage_state=tab.context.storage_state()) as context:
         page = context.new_page()
         page.goto(f"{server.url}objects?bucket=marks&prefix=late/")
+        unfold_slider(page)
 
         def go(**offset):
             local = written + datetime.timedelta(hours=9, **offset)
@@ -140,6 +148,7 @@ def test_slider_works_without_scripts(server, tab):
     with tab.context.browser.new_context(java_script_enabled=False, storage_state=tab.context.storage_state()) as context:
         page = context.new_page()
         page.goto(f"{server.url}objects?bucket=plain&prefix=docs/")
+        unfold_slider(page)
         for key, names in [("Home", ["changed.txt", "deleted.txt"]), ("End", ["added.txt", "changed.txt"])]:
             page.get_by_role("slider").press(key)
             follow(page, page.get_by_role("button", name="Show this time"))
@@ -167,6 +176,28 @@ def test_deleted_objects_are_restored(server, tab):
     tab.submit("Restore", "Restored")
     tab.expect_text("No deleted objects")
     assert contents(server, "deleted") == {**AFTER, "docs/deleted.txt": b"lost", f"docs/{HOSTILE}": b"brief"}
+
+
+def test_folder_is_restored_and_newer_objects_stay(server, tab):
+    create_bucket(server, "restore")
+    tab.open("object-search", bucket="restore", text="DELETED", deleted="true")
+    expect(tab.row("docs/deleted.txt").get_by_role("button", name="Restore")).to_be_visible()
+    tab.open("objects", bucket="restore", prefix="docs/")
+    tab.open_dialog("Restore deleted objects")
+    tab.audit("history-restore")
+    tab.button("Review").click()
+    tab.expect_text("No existing object is changed or deleted")
+    tab.audit("history-restore-plan")
+    assert contents(server, "restore") == AFTER
+    tab.submit("Restore", "Restored 1 object")
+    assert contents(server, "restore") == {**AFTER, "docs/deleted.txt": b"lost"}
+
+    tab.open_dialog("Restore deleted objects")
+    tab.enter({"As they were at": "monday", "Also replace the objects that have changed since that moment": True})
+    tab.button("Review").click()
+    tab.expect_text("1 existing object is replaced")
+    server.shell(tab.command())
+    assert contents(server, "restore") == {**AFTER, **BEFORE, "other.txt": b"second"}
 
 
 def test_folder_is_compared_rewound_and_the_rewind_undone(server, tab):

@@ -10,7 +10,7 @@ import struct
 import urllib.parse
 import zlib
 
-from fixtures import HOSTILE, LONG, expect, fetch, run_tests
+from fixtures import HOSTILE, LONG, expect, fetch, run_tests, wait_for
 
 SCRIPT = "<script>alert(1)</script>"
 SVG = f'<svg xmlns="http://www.w3.org/2000/svg" width="40" height="30" onload="alert(1)">{SCRIPT}<rect width="9" height="9"/></svg>'
@@ -72,12 +72,12 @@ def follow(tab, link):
 
 
 def search(tab, text):
-    tab.enter({"Search by prefix": text})
+    tab.enter({"Search this folder": text})
     with tab.expect_navigation():
         tab.keyboard.press("Enter")
 
 
-def test_folders_are_paged_searched_and_created(server, tab):
+def test_folders_are_paged_and_created(server, tab):
     create_bucket(server, "browse")
     tab.open("objects", bucket="browse")
     tab.expect_text("This bucket is empty")
@@ -96,10 +96,100 @@ def test_folders_are_paged_searched_and_created(server, tab):
     expect(tab.locator("tbody tr")).to_have_count(100)
     follow(tab, "Next page")
     expect(tab.locator("tbody a bdi")).to_have_text(["c"])
-    search(tab, "a09")
-    expect(tab.locator("tbody tr")).to_have_count(9)
-    search(tab, "z")
-    tab.expect_text("No matches")
+
+
+def expect_results(tab, *names):
+    tab.expect_text("Finished:")
+    expect(tab.locator("tbody a bdi")).to_have_text(list(names))
+
+
+def test_search_finds_any_part_of_a_name(server, tab, new_tab):
+    create_bucket(server, "find", ["docs/2026/Tax-Report.pdf", "docs/old report.txt", "docs/notes", "report"], versioned=True)
+    server.s3.put_object(Bucket="find", Key="docs/report.zip", Body=bytes(20_000))
+    server.s3.delete_object(Bucket="find", Key="docs/old report.txt")
+    tab.open("objects", bucket="find", prefix="docs/")
+    tab.keyboard.press("/")
+    tab.keyboard.type("REPORT")
+    with tab.expect_navigation():
+        tab.keyboard.press("Enter")
+    current = ["2026/Tax-Report.pdf", "report.zip"]
+    expect_results(tab, *current)
+    for filters, names in [
+        ({"At least": "10 KiB"}, ["report.zip"]),
+        ({"At least": "Any", "Older than": "1 day"}, []),
+        ({"Older than": "Any", "Newer than": "1 day", "Include deleted objects": True}, [*current, "old report.txt"]),
+    ]:
+        tab.enter(filters)
+        follow(tab, tab.button("Search"))
+        expect_results(tab, *names)
+    tab.audit("objects-search")
+    server.cairn("bucket", "history", "find", "--window", "1d")
+    server.s3.delete_object(Bucket="find", Key="docs/report.zip")
+    tab.reload()
+    expect_results(tab, *current, "old report.txt")
+    create_bucket(server, "forgetful")
+    tab.open("object-search", bucket="forgetful", deleted="true")
+    tab.expect_text("deleted objects cannot be found here")
+
+    reader = new_tab().log_in(server.new_user("no-listing", ["s3:GetObject"]))
+    reader.allow_failed_requests(403)
+    reader.open("object-search", bucket="find", text="report")
+    reader.expect_text("The search is incomplete: 0 results among 0 objects")
+
+
+def test_search_is_stopped_and_continued(server, tab):
+    create_bucket(server, "stopped", ["match"])
+    held = []
+    tab.route("**/object-search-step*", lambda route: held.append(route), times=1)
+    with tab.expect_request("**/object-search-step*"):
+        tab.open("object-search", bucket="stopped", text="at")
+    tab.button("Stop").click()
+    tab.expect_text("Stopped: 0 results")
+    held[0].continue_()
+    tab.button("Continue").click()
+    expect_results(tab, "match")
+
+
+def test_whole_folder_is_sorted_and_ranges_are_selected(server, tab):
+    create_bucket(server, "sorted", [f"{number:03}" for number in range(102)])
+    server.s3.put_object(Bucket="sorted", Key="largest", Body=bytes(100))
+    tab.open("objects", bucket="sorted")
+    follow(tab, "Size")
+    expect(tab.locator("tbody a bdi").first).to_have_text("largest")
+    tab.get_by_label("Select 001").click()
+    tab.get_by_label("Select 004").click(modifiers=["Shift"])
+    expect(tab.locator("tbody input:checked")).to_have_count(4)
+    follow(tab, "Next page")
+    expect(tab.locator("tbody a bdi")).to_have_text(["099", "100", "101"])
+
+
+def test_grid_shows_images_and_previews_lead_to_their_neighbors(server, tab):
+    create_bucket(server, "gallery", ["album/one", "notes.txt", "songs.zip"])
+    for key, width in [("a.png", 300), ("b.png", 120)]:
+        server.s3.put_object(Bucket="gallery", Key=key, Body=png(width, 200))
+    tab.open("objects", bucket="gallery")
+    follow(tab, "Show as a grid")
+    expect(tab.locator("tbody img").last).to_have_js_property("naturalWidth", 120)
+    tab.audit("objects-grid")
+    follow(tab, "a.png")
+    expect(tab.button("Previous object")).to_be_disabled()
+    with tab.expect_navigation():
+        tab.keyboard.press("ArrowRight")
+    follow(tab, "Next object")
+    expect(tab.get_by_role("heading", level=1)).to_have_text("notes.txt")
+    follow(tab, "Previous object")
+    expect(tab.get_by_role("heading", level=1)).to_have_text("b.png")
+
+
+def test_expired_link_is_a_page_only_for_browsers(server, tab):
+    create_bucket(server, "expired", ["a"])
+    url = server.s3.generate_presigned_url("get_object", {"Bucket": "expired", "Key": "a"}, ExpiresIn=1)
+    wait_for(lambda: fetch(url).status == 403)
+    assert b"<Code>AccessDenied</Code>" in fetch(url).read()
+    tab.allow_failed_requests(403)
+    assert tab.goto(url).status == 403
+    expect(tab.get_by_role("heading")).to_have_text("This link has expired")
+    tab.audit("expired-link")
 
 
 def test_hostile_keys_are_listed_opened_and_deleted(server, tab):
@@ -112,7 +202,7 @@ def test_hostile_keys_are_listed_opened_and_deleted(server, tab):
         follow(tab, tab.locator("tbody a").first)
     search(tab, "cr")
     expect(tab.locator("tbody a bdi")).to_have_text([r"cr\r\nlf"])
-    search(tab, "")
+    follow(tab, "Back to the folder")
     tab.audit("objects-hostile")
     for link in tab.link("Download").all():
         assert download(tab, **dict(urllib.parse.parse_qsl(link.get_attribute("href").partition("?")[2]))).read() == b"content"

@@ -14,6 +14,8 @@ mod placement;
 mod preview;
 mod relocate;
 mod restore;
+mod restore_folder;
+mod search;
 mod selection;
 mod share;
 mod tags;
@@ -31,6 +33,11 @@ pub static ROUTES: &[Route] = routes![
     GET "incomplete-uploads" => incomplete::dialog,
     POST "incomplete-uploads" => incomplete::abort,
     GET "deleted-objects" => deleted::page,
+    GET "folder-restore" => restore_folder::dialog,
+    POST "folder-restore-plan" => restore_folder::plan,
+    POST "folder-restore" => restore_folder::restore,
+    GET "object-search" => search::page,
+    GET "object-search-step" => search::step,
     GET "object" => details::page,
     GET "download" => download::download,
     GET "archive-plan" => archive::dialog,

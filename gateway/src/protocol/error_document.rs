@@ -30,6 +30,8 @@ pub struct RequestSummary {
     /// Whether this is a copy or a rename, in which case a "not found" error may concern the source.
     pub is_copy: bool,
     is_proxied: bool,
+    /// Whether a browser is opening this URL as a page.
+    wants_html: bool,
 }
 
 /// Conditional headers and their spelling in AWS errors.
@@ -117,6 +119,7 @@ impl RequestSummary {
             is_copy: headers.contains_key("x-amz-copy-source") || headers.contains_key("x-amz-rename-source"),
             // Take HTTP/1.0 as a sign of a proxy: by default, nginx uses that version and adds no proxy header.
             is_proxied: request.version() == http::Version::HTTP_10 || headers.keys().any(is_proxy_header),
+            wants_html: headers.get(header::ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/html")),
         }
     }
 
@@ -174,6 +177,27 @@ pub struct ResponseContext<'a> {
     /// The server's region. A client that signed for another region retries with this one.
     pub region: &'a str,
     pub id: RequestId,
+}
+
+/// What the recipient of an expired link sees. It quotes nothing of the request.
+const EXPIRED_LINK_PAGE: &str = "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
+    <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n<meta name=\"color-scheme\" content=\"light dark\">\n\
+    <title>This link has expired</title>\n</head>\n\
+    <body style=\"font: 1rem/1.5 system-ui, sans-serif; max-width: 32rem; margin: 15vh auto; padding: 0 1rem\">\n<main>\n\
+    <h1>This link has expired</h1>\n<p>It was valid only for a limited time. Ask the person who sent it to you for a new link.</p>\n\
+    </main>\n</body>\n</html>\n";
+
+/// A page in place of the error document `text`, if a browser has opened a presigned URL that has expired. S3 clients do not ask
+/// for HTML.
+pub(super) fn expired_link_page(text: &[u8], request: &RequestSummary) -> Option<&'static str> {
+    if !request.wants_html || request.method != Method::GET {
+        return None;
+    }
+    let is_presigned = ["X-Amz-Signature", "Signature"].iter().any(|name| request.parameter(name).is_some());
+    // A link also ends with the temporary key that has signed it.
+    let signs = ["<Message>Request has expired</Message>", "<Code>ExpiredToken</Code>"];
+    let has_expired = signs.iter().any(|sign| memchr::memmem::find(text, sign.as_bytes()).is_some());
+    (is_presigned && has_expired).then_some(EXPIRED_LINK_PAGE)
 }
 
 /// Returns the completed error document, or `None` if `text` is not an error document.

@@ -69,6 +69,13 @@ pub fn finish(mut response: HttpResponse, context: ResponseContext<'_>) -> HttpR
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
         *response.body_mut() = Body::empty();
+    } else if response.status().is_client_error()
+        && let Some(page) =
+            response.body().bytes().and_then(|text| error_document::expired_link_page(&text, context.request))
+    {
+        response.headers_mut().remove(CONTENT_LENGTH);
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+        *response.body_mut() = Body::from(Bytes::from_static(page.as_bytes()));
     } else if is_xml(&response)
         && let Some(text) = response.body().bytes()
     {

@@ -65,7 +65,7 @@ pub fn moment(cx: &Context<'_>, name: &str) -> Result<Option<String>> {
     cx.optional(name).map(|text| parse_moment(text.trim(), cx.site.clock.wall())).transpose().map_err(Error::invalid)
 }
 
-fn moment_field(name: &'static str, label: &str) -> Field {
+pub fn moment_field(name: &'static str, label: &str) -> Field {
     Field::text(name, label).help(MOMENT_HELP)
 }
 

@@ -1,4 +1,4 @@
-//! The list of a folder. `assets/browse.js` handles its selection, its menu, its search form and its time slider.
+//! The list of a folder. `assets/browse.js` handles its selection, its menu and its time slider.
 
 use cairn_admin_api::api::space::SpaceEntry;
 use cairn_admin_api::format::bytes;
@@ -7,8 +7,9 @@ use futures::future::join3;
 use http::{Method, StatusCode};
 use maud::{Markup, html};
 
+use super::download::{find_type, media_type};
 use super::listing::{Entry, Listing, Position, Query, encode};
-use super::order::{Column, Order};
+use super::order::{Column, Order, SORTED_NAMES_MAX};
 use super::target::{Target, breadcrumbs, split_folder};
 use super::timeline::{self, Past};
 use super::{incomplete, upload};
@@ -22,16 +23,52 @@ use crate::url::{Url, url};
 
 const ROWS_PER_PAGE: usize = 100;
 
+/// The browser downloads a whole image to scale it, so a larger one gets only its icon in the grid.
+const THUMBNAIL_BYTES_MAX: u64 = 16 << 20;
+
+/// The icons of the types that a page cannot embed, with their file name extensions.
+const TYPE_ICONS: [(&str, &[&str]); 7] = [
+    ("file-archive", &["7z", "bz2", "gz", "iso", "rar", "tar", "tgz", "xz", "zip", "zst"]),
+    (
+        "file-code",
+        &["c", "css", "go", "html", "java", "js", "json", "py", "rs", "sh", "sql", "toml", "ts", "xml", "yaml", "yml"],
+    ),
+    ("file-image", &["cr2", "dng", "heic", "nef", "psd", "tif", "tiff"]),
+    ("file-music", &["aiff", "wma"]),
+    ("file-play", &["avi", "mkv", "wmv"]),
+    ("file-spreadsheet", &["csv", "ods", "parquet", "tsv", "xls", "xlsx"]),
+    ("file-text", &["doc", "docx", "log", "md", "odt", "pdf", "rtf", "txt"]),
+];
+
+/// A listing has no content types, so the icon follows the key's extension.
+pub fn type_icon(key: &str) -> &'static str {
+    match media_type(None, key).and_then(|name| name.split('/').next()) {
+        Some("image") => "file-image",
+        Some("audio") => "file-music",
+        Some(_) => "file-play",
+        None => find_type(&TYPE_ICONS, None, key).unwrap_or("file"),
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 struct View<'a> {
     bucket: &'a str,
     /// Empty, or ends with a slash.
     folder: &'a str,
-    search: &'a str,
     versions: bool,
     /// A moment of the bucket's history, or `None` for the present.
     at: Option<&'a str>,
     order: Order,
+    is_grid: bool,
+}
+
+/// One page of a folder, and the links to the others.
+struct Rows {
+    listing: Listing,
+    first: Option<Url>,
+    next: Option<Url>,
+    /// Whether the folder has more names than can be sorted.
+    is_cut_off: bool,
 }
 
 impl View<'_> {
@@ -39,19 +76,34 @@ impl View<'_> {
         let versions = if self.versions { "true" } else { "" };
         url!(route, bucket = self.bucket, prefix = self.folder, versions = versions, at = self.at.unwrap_or_default())
             .with("sort", self.order)
+            .with("grid", if self.is_grid { "true" } else { "" })
     }
 
-    fn first_page(self) -> Url {
-        self.url("objects").with("search", self.search)
+    async fn rows(self, cx: &Context<'_>) -> Result<Rows> {
+        let (Self { bucket, at, folder, versions, .. }, url) = (self, self.url("objects"));
+        // Do not sort a list of versions, so that the versions of each key stay together.
+        if versions || self.order == Order::default() {
+            let (query, after) =
+                (Query { bucket, at, prefix: folder, folders: true, versions, limit: ROWS_PER_PAGE }, Position::of(cx));
+            let listing = query.page(cx, &after).await?;
+            let next = listing.next.as_ref().map(|next| next.add_to(url.clone()));
+            return Ok(Rows { listing, first: (!after.is_start()).then_some(url), next, is_cut_off: false });
+        }
+        let (all, start) =
+            (self.order.read_folder(cx, bucket, at, folder).await?, cx.parse::<usize>("start")?.unwrap_or(0));
+        let (folder_count, end) = (all.folders.len(), start.saturating_add(ROWS_PER_PAGE));
+        let next = (end < folder_count + all.entries.len()).then(|| url.clone().with("start", end));
+        let folders = all.folders.into_iter().take(end).skip(start).collect();
+        let entries =
+            all.entries.into_iter().take(end.saturating_sub(folder_count)).skip(start.saturating_sub(folder_count));
+        let listing = Listing { folders, entries: entries.collect(), next: None };
+        Ok(Rows { listing, first: (start > 0).then_some(url), next, is_cut_off: all.next.is_some() })
     }
 }
 
 pub async fn page(cx: &Context<'_>) -> Result<Reply> {
-    // The search text is appended to the prefix, so a search that contains a slash opens that folder. This is how a user who may
-    // list only one prefix reaches it.
-    let prefix = ["prefix", "search"].map(|name| cx.optional(name).unwrap_or_default()).concat();
     let bucket = cx.required("bucket")?;
-    let (folder, search) = split_folder(&prefix);
+    let (folder, _) = split_folder(cx.optional("prefix").unwrap_or_default());
     let history = history::if_visible(cx, bucket).await;
     let known = history.as_ref().ok().and_then(Option::as_ref);
     if let Some(history) = known.filter(|history| history::is_filling(history)) {
@@ -60,21 +112,16 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     }
     let past = Past::of(cx, known).await?;
     let at = past.as_ref().map(|past| past.moment.as_str());
-    let view =
-        View { bucket, folder, search, versions: cx.flag("versions") && at.is_none(), at, order: Order::of(cx)? };
-    let after = Position::of(cx);
-    let query = Query { bucket, at, prefix: &prefix, folders: true, versions: view.versions, limit: ROWS_PER_PAGE };
-    let (listing, incomplete, public_warning) = join3(
-        query.page(cx, &after),
-        incomplete::notice(cx, bucket, folder),
-        buckets::folder_warning(cx, bucket, folder),
-    )
-    .await;
+    let versions = cx.flag("versions") && at.is_none();
+    let view = View { bucket, folder, versions, at, order: Order::of(cx)?, is_grid: cx.flag("grid") && !versions };
+    let (rows, incomplete, public_warning) =
+        join3(view.rows(cx), incomplete::notice(cx, bucket, folder), buckets::folder_warning(cx, bucket, folder)).await;
     let readable = known.filter(|history| history.settings.is_some() && cx.may(READ_HISTORY));
-    let has_sizes = at.is_none() && space::is_offered(cx) && listing.as_ref().is_ok_and(|it| !it.folders.is_empty());
-    let sizes = if has_sizes { space::folder_sizes(cx, bucket, &prefix).await } else { Ok(Vec::new()) };
-    let list = match listing {
-        Ok(listing) => list(view, listing, &after, sizes.as_deref().ok().filter(|_| has_sizes)),
+    let has_sizes =
+        at.is_none() && space::is_offered(cx) && rows.as_ref().is_ok_and(|it| !it.listing.folders.is_empty());
+    let sizes = if has_sizes { space::folder_sizes(cx, bucket, folder).await } else { Ok(Vec::new()) };
+    let list = match rows {
+        Ok(rows) => list(view, rows, sizes.as_deref().ok().filter(|_| has_sizes), history::may_rewind(cx)),
         Err(error) if error.is_denied() => denied(view.versions),
         Err(error) if error.status == StatusCode::NOT_FOUND || error.status == StatusCode::BAD_REQUEST => {
             return Err(error);
@@ -87,7 +134,8 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
             (upload::buttons())
         } @else if history::may_rewind(cx) {
             @let label = if folder.is_empty() { "Rewind the bucket" } else { "Rewind this folder" };
-            (ui::dialog_button(view.url("bucket-rewind"), "", html! { (icon("undo-2")) (label) }))
+            (ui::dialog_button(view.url("bucket-rewind"), "", label))
+            (restore_button(view, "primary"))
         }
     };
     let body = html! {
@@ -98,9 +146,11 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
             @if let Err(error) = &sizes { (ui::failure(error)) }
             @if let Err(error) = &history { (ui::failure(error)) }
         }
-        @if let Some(history) = readable { (timeline::slider(cx, history, folder, view.order, past.as_ref()).await) }
+        @if let Some(history) = readable { (timeline::slider(cx, history, folder, View { at: None, versions: false, ..view }.url("objects"), past.as_ref()).await) }
         @if let Some(past) = &past { (past.notice("folder", View { at: None, ..view }.url("objects"))) }
-        section.card.browser.past[at.is_some()] aria-label="Objects" { (toolbar(view, readable.is_some())) (list) }
+        section.card.browser.past[at.is_some()].grid[view.is_grid] aria-label="Objects" {
+            (toolbar(view, readable.is_some(), history::may_rewind(cx))) (list)
+        }
         div #row-menu popover role="group" aria-label="Actions" { (selection_buttons(view, true)) }
         div.selection-bar role="group" aria-label="Selection" hidden { strong {} (selection_buttons(view, false)) }
         @if at.is_none() { (incomplete) }
@@ -108,21 +158,22 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     Ok(Page::new(Section::Buckets, format!("{bucket}/{folder}"), body).script("upload.js").into())
 }
 
-fn toolbar(view: View<'_>, has_history: bool) -> Markup {
+fn toolbar(view: View<'_>, has_history: bool, may_restore: bool) -> Markup {
+    let (symbol, label) = if view.is_grid { ("list", "Show as a list") } else { ("layout-grid", "Show as a grid") };
     html! {
         div.card-header {
             (breadcrumbs(view.bucket, view.folder, view.at))
             div.actions {
-                form role="search" data-search=(view.url("objects")) {
+                form role="search" data-search=(view.url("object-search")) {
                     (icon("search"))
-                    input type="search" name="search" value=(view.search) aria-label="Search by prefix"
-                        placeholder="Search by prefix" autocapitalize="none" spellcheck="false";
+                    input type="search" name="text" aria-label="Search this folder" placeholder="Search" data-key="/"
+                        aria-keyshortcuts="/" autocapitalize="none" spellcheck="false";
                 }
                 @if view.at.is_some() {
                     a.button href=(view.url("history-diff")) { "Compare with now" }
                 } @else {
                     @if has_history { a.button href=(view.url("deleted-objects")) { "Deleted objects" } }
-                    a.button href=(View { versions: !view.versions, ..view }.first_page()) {
+                    a.button href=(View { versions: !view.versions, ..view }.url("objects")) {
                         (icon("history")) @if view.versions { "Hide versions" } @else { "Show versions" }
                     }
                 }
@@ -130,6 +181,9 @@ fn toolbar(view: View<'_>, has_history: bool) -> Markup {
                     (ui::dialog_button(view.url("prefix-undelete"), "", html! { (icon("undo-2")) "Undo deletions" }))
                 }
                 @if !view.versions {
+                    @let other = View { is_grid: !view.is_grid, ..view }.url("objects");
+                    a.button.quiet.square href=(other) aria-label=(label) title=(label) { (icon(symbol)) }
+                    @if may_restore && view.at.is_none() { (icon_button(view.url("folder-restore"), "undo-2", "Restore deleted objects")) }
                     (icon_button(view.url("archive-plan").with("all", true), "download", "Download this folder"))
                 }
                 @if !view.folder.is_empty() && view.at.is_none() {
@@ -167,8 +221,8 @@ fn selection_buttons(view: View<'_>, is_one_row: bool) -> Markup {
     }
 }
 
-fn headings(view: View<'_>, after: &Position) -> Markup {
-    let page = after.add_to(View { order: Order::default(), ..view }.first_page());
+fn headings(view: View<'_>) -> Markup {
+    let page = View { order: Order::default(), ..view }.url("objects");
     let columns =
         [(Column::Name, "Name", ""), (Column::Size, "Size", "number"), (Column::Modified, "Modified", "wide")];
     html! {
@@ -180,26 +234,23 @@ fn headings(view: View<'_>, after: &Position) -> Markup {
     }
 }
 
-fn list(view: View<'_>, mut listing: Listing, after: &Position, sizes: Option<&[SpaceEntry]>) -> Markup {
-    // Do not sort a list of versions, so that the versions of each key stay together.
-    let is_sorted = !view.versions && view.order != Order::default();
-    if is_sorted {
-        view.order.sort(&mut listing);
-    }
-    let Listing { folders, mut entries, next } = listing;
-    let is_later_page = !after.is_start();
+fn list(view: View<'_>, rows: Rows, sizes: Option<&[SpaceEntry]>, may_restore: bool) -> Markup {
+    let Rows { listing: Listing { folders, mut entries, .. }, first, next, is_cut_off } = rows;
     // Hide the empty object that "New folder" created to represent this folder.
     entries.retain(|entry| view.versions || entry.key != view.folder || entry.size > 0);
     html! {
         @if folders.is_empty() && entries.is_empty() {
-            (empty(view, is_later_page))
+            (empty(view, first.is_some(), may_restore))
         } @else {
-            @if is_sorted && (is_later_page || next.is_some()) {
-                small { "Only this page is sorted. The pages follow each other by name." }
+            @if is_cut_off {
+                (ui::notice(Tone::Warning, format!(
+                    "This folder is too large to sort. Only its first {} names are shown. The search can filter all of it by size and age.",
+                    ui::number(SORTED_NAMES_MAX as u64)
+                )))
             }
             div.table role="group" aria-label="Folders and objects" tabindex="0" {
                 table {
-                    thead { tr { (headings(view, after)) } }
+                    thead { tr { (headings(view)) } }
                     tbody {
                         @for folder in &folders { (folder_row(view, folder, sizes)) }
                         @for entry in &entries { (object_row(view, entry)) }
@@ -207,24 +258,26 @@ fn list(view: View<'_>, mut listing: Listing, after: &Position, sizes: Option<&[
                 }
             }
         }
-        (ui::pager(is_later_page.then(|| view.first_page()), next.map(|next| next.add_to(view.first_page()))))
+        (ui::pager(first, next))
     }
 }
 
-fn empty(view: View<'_>, is_later_page: bool) -> Markup {
+fn restore_button(view: View<'_>, class: &str) -> Markup {
+    ui::dialog_button(view.url("folder-restore"), class, html! { (icon("undo-2")) "Restore deleted objects" })
+}
+
+fn empty(view: View<'_>, is_later_page: bool, may_restore: bool) -> Markup {
     if is_later_page {
         ui::empty("folder-open", "No more objects", "The rest of this list has been deleted.")
-    } else if view.search.is_empty() && view.at.is_some() {
+    } else if view.at.is_some() {
         ui::empty("history", "Nothing here at that moment", "Choose another time.")
-    } else if view.search.is_empty() {
-        let title = if view.folder.is_empty() { "This bucket is empty" } else { "This folder is empty" };
-        ui::empty("upload", title, "Drop files or folders on this page, or choose Upload files.")
     } else {
+        let title = if view.folder.is_empty() { "This bucket is empty" } else { "This folder is empty" };
         let help = html! {
-            "No name in this folder begins with " code { (ui::text(view.search)) } ". The search is case-sensitive. "
-            a href=(view.url("objects")) { "Clear the search" }
+            "Drop files or folders on this page, or choose Upload files."
+            @if may_restore && !view.folder.is_empty() { br; br; (ui::dialog_button(view.url("folder-restore"), "", "Bring back its deleted objects")) }
         };
-        ui::empty("search", "No matches", help)
+        ui::empty("upload", title, help)
     }
 }
 
@@ -276,12 +329,20 @@ fn object_row(view: View<'_>, entry: &Entry) -> Markup {
     let label = if name.trim().is_empty() { "(no name)" } else { name };
     let version = entry.version.as_deref().filter(|_| !entry.is_latest);
     let target = Target { bucket: view.bucket, key: &entry.key, version, at: view.at };
+    let is_image = media_type(None, &entry.key).is_some_and(|name| name.starts_with("image/"));
+    let has_thumbnail = view.is_grid && is_image && (1..=THUMBNAIL_BYTES_MAX).contains(&entry.size);
     html! {
         tr.noncurrent[!entry.is_latest] {
             td { (checkbox("object", &value, label)) }
             td {
-                a href=(target.url("object")) {
-                    (icon(if entry.is_latest { "file" } else { "corner-down-right" })) (ui::text(label))
+                a href=(target.url("object").with("sort", view.order)) {
+                    @if has_thumbnail {
+                        // The time is in the URL, so that the browser loads an overwritten image again.
+                        img src=(target.url("download").with("preview", true).with("time", entry.modified_ms)) alt="" loading="lazy" decoding="async";
+                    } @else {
+                        (icon(if entry.is_latest { type_icon(&entry.key) } else { "corner-down-right" }))
+                    }
+                    (ui::text(label))
                 }
                 @if entry.is_delete_marker {
                     (ui::badge(Tone::Warning, if entry.is_latest { "Deleted" } else { "Delete marker" }))

@@ -42,7 +42,12 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         }
         (ui::pager(is_later_page.then_some(first), next))
     };
-    let back = html! { a.button href=(url!("objects", bucket = bucket, prefix = folder)) { "Show current objects" } };
+    let back = html! {
+        a.button href=(url!("objects", bucket = bucket, prefix = folder)) { "Show current objects" }
+        @if !page.objects.is_empty() && buckets::history::may_rewind(cx) {
+            (ui::dialog_button(url!("folder-restore", bucket = bucket, prefix = folder), "primary", "Restore all"))
+        }
+    };
     let body =
         html! { (buckets::header(cx, bucket, "Objects", html! {}).await) (ui::card("Deleted objects", back, list)) };
     Ok(Page::new(Section::Buckets, format!("Deleted objects in {bucket}/{folder}"), body).into())

@@ -8,6 +8,7 @@ use maud::{Markup, html};
 use percent_encoding::utf8_percent_encode;
 
 use super::listing::{Entry, Listing, Position, Query, milliseconds};
+use super::order::Order;
 use super::target::{Head, Target, breadcrumbs};
 use super::timeline::Past;
 use super::{placement, preview, tags};
@@ -65,6 +66,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
 async fn past_page(cx: &Context<'_>, target: Target<'_>, past: &Past) -> Result<Reply> {
     let head = target.head(cx).await?;
     let (preview, tags) = Box::pin(join(preview::render(cx, target, &head), tags::card(cx, target))).await;
+    let neighbors = neighbors(cx, target).await.unwrap_or_else(|error| ui::failure(&error));
     let actions = html! {
         (ui::dialog_button(target.url("object-restore"), "", html! { (icon("undo-2")) "Restore" }))
         a.button.primary href=(target.url("download")) { (icon("download")) "Download" }
@@ -74,11 +76,37 @@ async fn past_page(cx: &Context<'_>, target: Target<'_>, past: &Past) -> Result<
         (ui::header(ui::text(target.name()), summary(&head), actions))
         (past.notice("object", url!("objects", bucket = target.bucket, prefix = target.folder())))
         div.object {
-            (ui::card("Preview", html! {}, preview.unwrap_or_else(|error| ui::failure(&error))))
+            (ui::card("Preview", neighbors, preview.unwrap_or_else(|error| ui::failure(&error))))
             div.stack { (ui::card("Properties", html! {}, properties(target, &head))) (metadata(&head)) (tags) }
         }
     };
     Ok(Page::new(Section::Buckets, target.name(), body).into())
+}
+
+/// Links to the previous and the next object of the folder, in the order from which the user came.
+async fn neighbors(cx: &Context<'_>, target: Target<'_>) -> Result<Markup> {
+    let order = Order::of(cx)?;
+    let entries = match order.read_folder(cx, target.bucket, target.at, target.folder()).await {
+        Ok(listing) => listing.entries,
+        // The user may read this object without being allowed to list its folder.
+        Err(error) if error.is_denied() => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    let Some(position) = entries.iter().position(|entry| entry.key == target.key) else { return Ok(html! {}) };
+    let links = [
+        (position.checked_sub(1), "Previous object", "chevron-left", "ArrowLeft"),
+        (Some(position + 1), "Next object", "chevron-right", "ArrowRight"),
+    ];
+    Ok(html! {
+        @for (position, label, symbol, key) in links {
+            @if let Some(entry) = position.and_then(|position| entries.get(position)) {
+                @let url = Target { key: &entry.key, version: None, ..target }.url("object").with("sort", order);
+                a.button.quiet.square href=(url) aria-label=(label) title=(label) data-key=(key) aria-keyshortcuts=(key) { (icon(symbol)) }
+            } @else {
+                button.quiet.square type="button" aria-label=(label) disabled { (icon(symbol)) }
+            }
+        }
+    })
 }
 
 fn summary(head: &Head) -> Markup {
@@ -127,6 +155,7 @@ fn deleted(target: Target<'_>, marker: Option<&Entry>) -> Markup {
 async fn content(cx: &Context<'_>, target: Target<'_>, head: &Head, latest: Option<&Entry>) -> Markup {
     let parts = join3(preview::render(cx, target, head), tags::card(cx, target), placement::card(cx, target));
     let (preview, tags, placement) = Box::pin(parts).await;
+    let neighbors = neighbors(cx, target).await.unwrap_or_else(|error| ui::failure(&error));
     let public_url = public_url(cx, target).await.unwrap_or_else(|error| ui::failure(&error));
     let actions = html! {
         (delete_button(target))
@@ -141,7 +170,7 @@ async fn content(cx: &Context<'_>, target: Target<'_>, head: &Head, latest: Opti
         }
         div.object {
             div.stack {
-                (ui::card("Preview", html! {}, preview.unwrap_or_else(|error| ui::failure(&error))))
+                (ui::card("Preview", neighbors, preview.unwrap_or_else(|error| ui::failure(&error))))
                 (placement)
             }
             div.stack { (ui::card("Properties", html! {}, html! { (properties(target, head)) (public_url) })) (metadata(head)) (tags) }

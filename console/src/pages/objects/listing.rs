@@ -10,6 +10,9 @@ use crate::error::Result;
 use crate::url::Url;
 use crate::xml::Element;
 
+/// The most entries that S3 returns at once.
+pub const PAGE_KEYS_MAX: usize = 1000;
+
 /// An object, a version or a delete marker.
 #[derive(Debug, Clone, Default)]
 pub struct Entry {

@@ -1,14 +1,17 @@
-//! The order of the rows on one page of a folder. S3 lists only by key, so the pages themselves are always in that order.
+//! The order of the rows of a folder. S3 lists only by key, so any other order needs the whole folder in memory.
 
 use core::fmt;
 
 use maud::{Markup, html};
 
-use super::listing::Listing;
+use super::listing::{Listing, PAGE_KEYS_MAX, Position, Query};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::ui::icon;
 use crate::url::Url;
+
+/// The most names of a folder that are sorted.
+pub const SORTED_NAMES_MAX: usize = 10_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Column {
@@ -32,12 +35,28 @@ impl Order {
             "name" => Column::Name,
             "size" => Column::Size,
             "modified" => Column::Modified,
-            _ => return Err(Error::invalid("a page can be sorted by name, size or modified")),
+            _ => return Err(Error::invalid("a folder can be sorted by name, size or modified")),
         };
         Ok(Self { column, is_descending: text.starts_with('-') })
     }
 
-    pub fn sort(self, listing: &mut Listing) {
+    /// Reads the first [`SORTED_NAMES_MAX`] names of a folder, and sorts them. The result has a `next` if there are more.
+    pub async fn read_folder(self, cx: &Context<'_>, bucket: &str, at: Option<&str>, folder: &str) -> Result<Listing> {
+        let query = Query { bucket, at, prefix: folder, folders: true, versions: false, limit: PAGE_KEYS_MAX };
+        let mut all = Listing { next: Some(Position::default()), ..Listing::default() };
+        for _ in 0..SORTED_NAMES_MAX / PAGE_KEYS_MAX {
+            let Some(after) = &all.next else { break };
+            let page = query.page(cx, after).await?;
+            all.folders.extend(page.folders);
+            // Leave out the empty object that represents the folder itself.
+            all.entries.extend(page.entries.into_iter().filter(|entry| entry.key != folder || entry.size > 0));
+            all.next = page.next;
+        }
+        self.sort(&mut all);
+        Ok(all)
+    }
+
+    fn sort(self, listing: &mut Listing) {
         if self.column == Column::Name && self.is_descending {
             listing.folders.reverse();
         }

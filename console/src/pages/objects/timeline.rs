@@ -5,12 +5,11 @@ use cairn_admin_api::endpoints;
 use cairn_core::WallTime;
 use maud::{Markup, html};
 
-use super::order::Order;
 use crate::context::Context;
 use crate::error::Result;
 use crate::pages::buckets::history;
 use crate::ui::{self, Tone};
-use crate::url::{Url, url};
+use crate::url::Url;
 
 /// The number of positions of the slider.
 const STEPS: u64 = 500;
@@ -83,13 +82,8 @@ fn marks(times: &[u64], start: u64, end: u64) -> Markup {
     }
 }
 
-pub async fn slider(
-    cx: &Context<'_>,
-    history: &BucketHistory,
-    folder: &str,
-    order: Order,
-    past: Option<&Past>,
-) -> Markup {
+/// `page` shows the folder in the present.
+pub async fn slider(cx: &Context<'_>, history: &BucketHistory, folder: &str, page: Url, past: Option<&Past>) -> Markup {
     let Some(oldest) = history.oldest else { return html! {} };
     let snapshots = match history::list_snapshots(cx, history).await {
         Ok(snapshots) => snapshots,
@@ -106,9 +100,8 @@ pub async fn slider(
         input type="hidden" name="bucket" value=(history.bucket);
         input type="hidden" name="prefix" value=(folder);
     };
-    let page = url!("objects", bucket = history.bucket, prefix = folder, sort = order);
-    html! {
-        section.card.timeline aria-label="History" {
+    let controls = html! {
+        div.timeline {
             form action="objects" data-timeline=(page) data-keep {
                 (hidden)
                 input type="hidden" name="end" value=(end);
@@ -148,5 +141,6 @@ pub async fn slider(
                 }
             }
         }
-    }
+    };
+    html! { details.card.time-travel open[past.is_some()] { summary { "Go back in time" } (controls) } }
 }
