@@ -52,13 +52,13 @@ def extract(home, path):
 
 def search(node, text):
     """Requests the steps of a search, as the page's script does."""
-    link = node.json("console")["url"]
+    console, _, token = node.json("console")["url"].partition("login?")
     browser = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor(http.cookiejar.CookieJar()))
-    browser.open(link).close()
+    browser.addheaders = [("x-cairn-fetch", "user"), ("origin", console.rstrip("/"))]
+    browser.open(console + "login-link", token.encode()).close()
     started, first, step = time.monotonic(), None, {"next": f"object-search-step?bucket=many&text={text}"}
     while step["next"] and not first:
-        request = urllib.request.Request(link.partition("login?")[0] + step["next"], headers={"x-cairn-fetch": "user"})
-        step = json.load(browser.open(request))
+        step = json.load(browser.open(console + step["next"]))
         first = step["rows"]
     peak = next(line.split()[1] for line in Path(f"/proc/{node.process.pid}/status").open() if line.startswith("VmHWM"))
     result = "the first results" if first else "a whole scan without a result"

@@ -9,7 +9,7 @@ document.addEventListener("DOMContentLoaded", () => {
   if (!results) return;
   const [body, status] = [results.querySelector("tbody"), document.querySelector(".search-status p")];
   const toggle = document.querySelector("[data-search-toggle]");
-  const names = new Set();
+  const shown = new Map();
   let [next, scanned, running] = [results.dataset.results, 0, null];
 
   function show(state) {
@@ -28,8 +28,13 @@ document.addEventListener("DOMContentLoaded", () => {
         // The search was stopped meanwhile. If it continues, it repeats this step.
         if (running !== own) return;
         const rows = cairn.element("template", { innerHTML: step.rows.join("") }).content;
-        // History and versions can both have a deleted object.
-        for (const row of [...rows.children]) names.has(row.dataset.name) ? row.remove() : names.add(row.dataset.name);
+        // History and versions can both have a deleted object. That of a snapshot may be older than the last version.
+        for (const row of [...rows.children]) {
+          const earlier = shown.get(row.dataset.name);
+          const isRepeated = earlier && !("fromSnapshot" in earlier.dataset);
+          (isRepeated ? row : earlier)?.remove();
+          if (!isRepeated) shown.set(row.dataset.name, row);
+        }
         cairn.enhance(rows);
         body.append(rows);
         [next, scanned] = [step.next, scanned + step.scanned];

@@ -151,6 +151,30 @@ async fn restore_continues_across_pages_and_keeps_newer_objects() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_prefers_the_last_version_to_an_older_snapshot() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let s3 = server.s3();
+    s3.make_bucket("notes").await.ok();
+    let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    s3.request("PUT", "/notes", "versioning=", &[], enabled.into()).await.ok();
+    cli(&server, "bucket history notes --window 0");
+    s3.put("notes", "a", "old".into()).await.ok();
+    cli(&server, "snapshot create notes monday");
+    s3.put("notes", "a", "newest".into()).await.ok();
+    s3.delete("notes", "a").await.ok();
+    let started = Instant::now();
+    while call(&s3, endpoints::LIST_DELETED_OBJECTS.route, json!({"bucket": "notes"})).await.1["objects"][0]["size"]
+        != 3
+    {
+        assert!(started.elapsed() < TIMEOUT, "the deletion does not leave the history");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    cli(&server, "bucket restore notes --yes");
+    assert_eq!(s3.get("notes", "a").await.ok(), "newest");
+}
+
 /// A value for each field that the OpenAPI document requires in a request to `route`.
 fn required_fields(document: &Value, route: &Route, bucket: &str) -> serde_json::Map<String, Value> {
     let operation = document["paths"][format!("{}{}", endpoints::PREFIX, route.path)].clone();

@@ -143,15 +143,6 @@ class Site:
         self.node.cli("backup status --wait")
         return ["--from", location, "--key-file", self.home / "backup.key", *options.split()]
 
-    def wait_for_metadata_on_drives(self):
-        applied = self.node.request("/.cairn/v1/log?audit=true")["applied"]
-
-        def is_backed_up():
-            backups = self.node.request("/.cairn/v1/backup")["backups"]
-            return any(it["target"] == "drives" and it["last"] and it["last"]["index"] >= applied for it in backups)
-
-        wait_until("the drives have the metadata", is_backed_up)
-
     def kill(self):
         for node in self.nodes:
             node.__exit__()
@@ -267,7 +258,7 @@ def check_unreadable_pack(site, source):
 
 def check_drives(site):
     assert "Stop its server first" in refusal("--drives", *site.drives)
-    site.wait_for_metadata_on_drives()
+    site.node.cli("backup status --wait")
     site.kill()
     before = fingerprint(*site.drives)
     for drives in [site.drives[:4], site.drives[2:]]:
@@ -328,6 +319,17 @@ def check_cluster(stack, home):
     assert "SSE-C" in skipped(extract("plain", *source, "--output", output, codes=(3,)))["plain/customer"]
     assert tree(output) == site.below("plain/")
     site.s3.delete_object(Bucket="plain", Key="customer")
+
+    # Without new restore points, the end of the log can still be read.
+    site.node.cli(f"backup enable s3://backups/cairn --key-file {site.home / 'backup.key'} {access} --no-data --yes")
+    site.put("plain/late", random.randbytes(MIB))
+    site.node.cli("backup status --wait")
+
+    def is_late_object_listed():
+        end = site.node.request("/.cairn/v1/backup/contents?target=external")["ranges"][-1]["last"]["index"]
+        return "late" in [it["key"] for it in extract("plain", *source, "--to", str(end))["object"]]
+
+    wait_until("the end of the log has the last object", is_late_object_listed)
 
     check_drives(site)
     list_backup = lambda: remote.s3.list_objects_v2(Bucket="backups")["Contents"]

@@ -44,6 +44,9 @@ use crate::environment::Environment;
 /// The pauses between the attempts to read from a location that does not respond.
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(9)];
 
+/// If a backup's log continues for longer than this after its last restore point, the upload of data is behind or switched off.
+const POINT_DELAY_MAX: Duration = Duration::from_secs(180);
+
 #[derive(Debug)]
 pub enum Origin {
     Backup(ExternalSettings),
@@ -55,7 +58,8 @@ impl Origin {
     fn dirs(&self) -> anyhow::Result<Vec<PathBuf>> {
         let dirs = match self {
             Self::Backup(settings) => match settings.parse(BackupOptions::default())?.0 {
-                Location::Directory(dir) => vec![dir],
+                // The packs may be behind a link to another disk.
+                Location::Directory(dir) => vec![dir.join("packs"), dir],
                 Location::S3(_) => Vec::new(),
             },
             Self::Drives(dirs) => dirs.clone(),
@@ -196,6 +200,12 @@ impl Source {
     ) -> Result<(Option<LogIndex>, RestoreTarget), BackupError> {
         let Data::Packs { .. } = self.data else { return Ok((timeline, target)) };
         let catalog = self.catalog_of(timeline)?;
+        // An index can name an incomplete point, or the end of the log.
+        if let Ok(point) = catalog.select_point(target, true)
+            && target == RestoreTarget::Index(point.index)
+        {
+            return Ok((Some(point.timeline), target));
+        }
         // Without a complete point, use an incomplete one. The objects that it lacks are listed as skipped.
         let point =
             catalog.select_point(target, false).or_else(|error| catalog.select_point(target, true).or(Err(error)))?;
@@ -228,20 +238,32 @@ impl Source {
 
     pub fn warnings(&self, rows: &Rows, request: &Request) -> Vec<String> {
         let mut warnings = self.catalog.problems.clone();
+        let wants_later_state = match request.target {
+            RestoreTarget::Latest => true,
+            RestoreTarget::Time(time) => time > rows.time(),
+            RestoreTarget::Index(_) => false,
+        };
         match &self.data {
             Data::Packs { .. } => {
                 let strict = self.catalog_of(request.timeline).and_then(|it| it.select_point(request.target, false));
                 if let (Err(BackupError::Incomplete { problem, .. }), None) = (strict, rows.history_time()) {
                     warnings.push(format!("{problem}, so this is the best that it has"));
                 }
+                let range = self.catalog.ranges().into_iter().rfind(|range| range.timeline == rows.timeline);
+                if let Some(end) = range.map(|range| range.last)
+                    && wants_later_state
+                    && self.catalog.points().iter().all(|point| point.index <= rows.point.index)
+                    && end.time.to_system() > rows.point.time.to_system() + POINT_DELAY_MAX
+                {
+                    warnings.push(format!(
+                        "the backup has metadata until {}, but not all object data for that time; `--to {}` extracts what it has",
+                        timestamp(end.time),
+                        end.index.0
+                    ));
+                }
             }
             Data::Stripes { scanned, unusable, .. } => {
                 warnings.extend(unusable.iter().map(|reason| format!("a drive is not used: {reason}")));
-                let wants_later_state = match request.target {
-                    RestoreTarget::Latest => true,
-                    RestoreTarget::Time(time) => time > rows.time(),
-                    RestoreTarget::Index(_) => false,
-                };
                 if wants_later_state && scanned.misses_files_after(rows.point.time) {
                     warnings.push(format!(
                         "the server ran well after {}, but these drives do not suffice for its later state; add more drives",
@@ -325,7 +347,7 @@ impl Source {
             }
             match delay {
                 Some(delay) => tokio::time::sleep(delay).await,
-                None => return Err(Failure::Fatal(error.into())),
+                None => return Err(Failure::Fatal(anyhow::Error::from(error).context(format!("cannot read {file}")))),
             }
         }
     }

@@ -188,7 +188,7 @@ impl<'a> Search<'a> {
             false => target.url("object"),
         };
         html! {
-            tr data-name=(encode(&found.key)) {
+            tr data-name=(encode(&found.key)) data-from-snapshot[found.time_ms.is_none()] {
                 td {
                     a href=(link) { (icon(if is_folder { "folder" } else { type_icon(&found.key) })) (ui::text(self.name(&found.key))) }
                     @if !matches!(found.state, State::Current) { (ui::badge(Tone::Warning, "Deleted")) }

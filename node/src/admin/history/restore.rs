@@ -47,14 +47,18 @@ struct Page {
 }
 
 impl Page {
-    /// Joins two pages that begin at the same key. For a key that both have, the entry of `self` is used.
+    /// Joins two pages that begin at the same key. For a key that both have, the later object is used, or else that of `self`.
+    /// History has only a snapshot's object if the deletion is older than its window.
     fn merge(self, other: Self) -> Self {
         // Beyond the end of the shorter page, the entries of only one source are known.
         let mut next = [self.next, other.next].into_iter().flatten().min();
-        let mut by_key = BTreeMap::new();
-        for (entry, source) in other.entries.into_iter().chain(self.entries) {
-            if next.as_deref().is_none_or(|last| entry.key.as_str() <= last) {
-                by_key.insert(entry.key.as_str().to_owned(), (entry, source));
+        let mut by_key = BTreeMap::<String, (DiffEntry, RestoreSource)>::new();
+        let version = |entry: &DiffEntry| entry.to.as_ref().map(|row| row.version);
+        for (entry, source) in self.entries.into_iter().chain(other.entries) {
+            let key = entry.key.as_str().to_owned();
+            let is_in_page = next.as_ref().is_none_or(|last| key <= *last);
+            if is_in_page && by_key.get(&key).is_none_or(|(known, _)| version(known) < version(&entry)) {
+                by_key.insert(key, (entry, source));
             }
         }
         if by_key.len() > PAGE_MAX {
