@@ -285,7 +285,7 @@ def check_server(stack, home):
     check_unreadable_pack(site, source)
 
     # A server that stops cleanly leaves its last writes on the drives, although no backup was due.
-    other = Site(stack, home / "other", 1, backup_interval=3600)
+    other = Site(stack, home / "other", 1, backup_interval=10)
     other.s3.create_bucket(Bucket="brief")
     other.put("brief/last", random.randbytes(MIB))
     other.node.stop()

@@ -69,7 +69,7 @@ impl Tree {
         Ok(Self { path: path.to_owned(), root, temporary_dir, next_number, has_exact_names, renaming })
     }
 
-    /// Whether an earlier run has written this file, judging by its size and time. If the filesystem ignores case, that could be the
+    /// Whether an earlier run has written a file with this name, size and time. If the filesystem ignores case, that could be the
     /// file of another key, so the result is false, and [`Self::place`] compares the contents.
     pub fn has(&self, path: &[String], bytes: u64, modified: WallTime) -> bool {
         let matches = || {

@@ -206,7 +206,9 @@ impl Shipper {
             }
         }
         // A server that stops before its first round also ships to the drives, so that `cairn extract` finds its writes there.
+        // If the operator has chosen a long interval, that round stays postponed.
         let is_first_round = !has_tried
+            && self.config.interval <= BackupConfig::default().interval
             && self.target == BackupTarget::Drives
             && matches!(self.assignment(&self.client().read_stale()), Ok(Some(_)));
         let is_working = self.listing.is_some() || is_first_round;
