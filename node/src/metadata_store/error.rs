@@ -52,6 +52,11 @@ impl StoreError {
         }
     }
 
+    /// Whether a new log cannot be created although no drive has failed, because each holds the log of another member id.
+    pub fn has_only_foreign_logs(&self) -> bool {
+        matches!(self, Self::Log(OpLogError::Rejected { rejection: RecoveryRejection::NoDrives, failed }) if failed.is_empty())
+    }
+
     /// Whether some of the log remains, so that `--accept-loss` may recover part of the metadata. False if the drives hold
     /// divergent logs: the operator must first choose one, by detaching the drives of the others.
     pub fn has_remainder(&self) -> bool {

@@ -53,7 +53,9 @@ pub fn without_log(
     returned_drive: impl FnOnce() -> Option<PathBuf>,
     has_reopened: bool,
 ) -> WithoutLog {
-    if !error.is_unusable() {
+    // A disk that has returned stale data while the node was joining can leave it with a member id and the log of another one. No
+    // later start would change that. A member that has finished joining reports the same state as a lost log.
+    if !error.is_unusable() && !error.has_only_foreign_logs() {
         return WithoutLog::Fail;
     }
     match returned_drive() {
