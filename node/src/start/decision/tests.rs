@@ -563,6 +563,12 @@ fn cases() -> Vec<String> {
             member::WithoutLog::AskForReadmission,
         ),
         case(
+            "The node is joining, and its drives have only the log of another member id",
+            Facts::default(),
+            |e| reject(e, RecoveryRejection::NoDrives),
+            member::WithoutLog::AskForReadmission,
+        ),
+        case(
             "The member was removed, even if an entry panics",
             Facts::default(),
             |e| {
