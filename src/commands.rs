@@ -343,7 +343,7 @@ enum Command {
     /// A key that cannot be a file name gets another name, which is printed; see docs/reference/extract.md. If the bucket has
     /// history or versions, `cairn bucket restore` is quicker.
     ///
-    /// Exit code: 0 on success, 3 if some objects were skipped, 1 on failure.
+    /// Exit code: 0 on success, 3 if some objects were skipped or may be missing, 1 on failure.
     #[command(
         after_help = "Examples:\n  cairn extract --from /mnt/backup --key-file backup.key\n  cairn extract photos/2026 --from s3://backups/cairn --key-file backup.key --to 3d --output restored\n  cairn extract --drives /mnt/disk-1 /mnt/disk-2 /mnt/disk-4 /mnt/disk-6 --master-keys master.keys --output all"
     )]

@@ -9,8 +9,9 @@ use cairn_core::{LogIndex, WallTime};
 use cairn_lsm::{LsmError, PinnedRuns};
 pub use cairn_lsm::{RunPiece, RunRef};
 use cairn_oplog::OpLogError;
+use cairn_state_machine::operation::HistoryChange;
 use cairn_state_machine::rows::backup::LogPoint;
-use cairn_state_machine::{Batch, STATE_MACHINE_VERSION_MIN};
+use cairn_state_machine::{Batch, Operation, STATE_MACHINE_VERSION_MIN};
 use futures::future::BoxFuture;
 use minicbor::bytes::{ByteArray, ByteVec};
 use minicbor::{Decode, Encode};
@@ -56,11 +57,26 @@ pub struct Entries {
 impl Entries {
     /// The position in `frames` of the first entry that a backup needs, or that cannot be decoded.
     pub fn first_change(&self) -> Option<usize> {
-        self.frames.iter().position(|frame| match decode_entry(frame) {
-            Ok((_, StoredEntry::Batch(bytes))) => Batch::decode(bytes).map_or(true, |batch| batch.needs_backup()),
-            other => other.is_err(),
-        })
+        self.frames.iter().position(|frame| is_change(frame))
     }
+}
+
+/// Whether a backup needs a stored entry. So it does if the entry cannot be decoded.
+fn is_change(frame: &[u8]) -> bool {
+    match decode_entry(frame) {
+        Ok((_, StoredEntry::Batch(bytes))) => Batch::decode(bytes).map_or(true, |batch| batch.needs_backup()),
+        other => other.is_err(),
+    }
+}
+
+/// Whether a stored entry is a change other than the expiration of history, which can follow the last backup before a clean stop.
+pub fn may_change_objects(frame: &[u8]) -> bool {
+    let is_expiration =
+        |operation: &Operation| matches!(operation, Operation::History(_, HistoryChange::Expire { .. }));
+    let Ok((_, StoredEntry::Batch(bytes))) = decode_entry(frame) else { return is_change(frame) };
+    let Ok(mut batch) = Batch::decode(bytes) else { return true };
+    batch.proposals.retain(|proposal| !proposal.operations.iter().all(is_expiration));
+    batch.needs_backup()
 }
 
 /// One line for each operation of a stored entry, without secrets. `None` if it is no batch, or if reading it fails or panics.

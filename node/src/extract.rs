@@ -113,6 +113,8 @@ pub struct Summary {
     pub skipped: u64,
     /// The buckets whose metadata lacks some of their objects. Each has a warning.
     pub incomplete_buckets: usize,
+    /// Whether the drives may have later changes than were extracted. That has a warning too.
+    pub may_be_outdated: bool,
     /// How much was read to restore the rows, and how much object data.
     pub metadata_bytes_read: u64,
     pub data_bytes_read: u64,
@@ -161,7 +163,9 @@ pub async fn run(request: Request, reporter: &dyn Reporter) -> anyhow::Result<Op
     let buckets = rows.buckets(bucket.as_ref())?;
     let incomplete = rows.warnings(&buckets)?;
     let incomplete_buckets = incomplete.len();
-    for message in source.warnings(&rows, &request).into_iter().chain(incomplete) {
+    let later_changes = source.later_changes(&env, &rows, &request).await?;
+    let may_be_outdated = later_changes.is_some();
+    for message in source.warnings(&rows, &request).into_iter().chain(later_changes).chain(incomplete) {
         reporter.event(Event::Warning { message })?;
     }
     let Some(output) = &request.output else {
@@ -174,7 +178,7 @@ pub async fn run(request: Request, reporter: &dyn Reporter) -> anyhow::Result<Op
     let tree = Tree::open(output, &work)?;
     let writer = Arc::new(Writer::new(&env, source, rows, tree, &request));
     let summary = write_all(&writer, &buckets, &request, total_bytes, reporter).await?;
-    let summary = Summary { incomplete_buckets, ..summary };
+    let summary = Summary { incomplete_buckets, may_be_outdated, ..summary };
     writer.tree.sync()?;
     work.finish()?;
     reporter.event(Event::Summary(summary))?;

@@ -139,7 +139,9 @@ pub fn run(args: &ExtractArgs) -> anyhow::Result<ExitCode> {
     let summary = runtime.block_on(extraction);
     // A read of a failing disk may never return.
     runtime.shutdown_background();
-    Ok(output::exit_code(summary?.is_none_or(|summary| summary.skipped == 0 && summary.incomplete_buckets == 0)))
+    let is_complete =
+        |summary: Summary| summary.skipped == 0 && summary.incomplete_buckets == 0 && !summary.may_be_outdated;
+    Ok(output::exit_code(summary?.is_none_or(is_complete)))
 }
 
 struct Printer<'a> {
@@ -211,6 +213,9 @@ fn describe_summary(summary: &Summary, output: &Path) -> String {
     }
     if summary.incomplete_buckets > 0 {
         text += " The source lacks some objects; see the warnings above.";
+    }
+    if summary.may_be_outdated {
+        text += " Later objects may be MISSING; see the warning above.";
     }
     text
 }

@@ -263,6 +263,10 @@ def check_drives(site):
     before = fingerprint(*site.drives)
     for drives in [site.drives[:4], site.drives[2:]]:
         check_everything(site, ["--drives", *drives])
+    # What cannot be read may be a drive with a later log.
+    (unreadable := site.home / "unreadable-drive").mkdir()
+    (unreadable / "drive.json").write_text("damaged")
+    extract("logs", "--drives", *site.drives, unreadable, "--output", site.output(), codes=(3,))
     assert "BUCKET/PATH before --drives" in refusal("--drives", *site.drives, "plain/many")
     assert "must not change" in refusal("--drives", *site.drives, "--output", site.home)
     assert "Add more drives" in refusal("--drives", *site.drives[:1])
@@ -292,6 +296,14 @@ def check_server(stack, home):
     extract("--drives", *other.drives[1:5], "--output", output := other.output())
     assert tree(output) == other.objects
     assert "different clusters" in refusal("--drives", *site.drives[:4], other.drives[0])
+
+    # If that copy of the metadata cannot be written, as on a full disk, the log shows that objects are missing.
+    start(other.node)
+    other.node.cli("backup disable --drives --yes")
+    other.put("brief/later", b"only in the log")
+    other.node.stop()
+    [warning] = extract("--drives", *other.drives[1:5], "--output", other.output(), codes=(3,))["warning"]
+    assert "has changes after" in warning["message"], warning
 
 
 def check_cluster(stack, home):

@@ -20,6 +20,7 @@
 //! - `epoch`, `group`, `record`: the on-disk format, specified in `docs/formats/oplog.md`
 //! - `start`, `pipeline` and `in_flight`: the order of writes at startup and during operation
 //! - `contents`: the logical state that results from the records
+//! - `tail`: the newest entries on one drive of a log that is not open
 //! - `past`: the entries that a checkpoint covers, whose groups are read only on demand
 //!
 //! Terms:
@@ -63,6 +64,7 @@ mod scrub;
 mod segments;
 mod start;
 mod stats;
+mod tail;
 mod witness;
 
 #[cfg(test)]
@@ -81,4 +83,5 @@ pub use recover::RecoveryDirectives;
 pub use recovered::{Recovered, StartReport};
 pub use rejection::RecoveryRejection;
 pub use stats::Stats;
+pub use tail::{Tail, search_tail};
 pub use witness::{LogState, Witness, WitnessRecord};

@@ -21,9 +21,10 @@ use cairn_core::{ClusterId, Drives, ExtentId, LogIndex, NodeId};
 use cairn_erasure::{FoundStripe, StripeReader};
 use cairn_jobs::error_chain;
 use cairn_metadata::MetadataConfig;
-use cairn_metadata::export::{Base, Entries, MetadataSource, RunPiece, RunRef, SourceError};
+use cairn_metadata::export::{Base, Entries, MetadataSource, RunPiece, RunRef, SourceError, may_change_objects};
 use cairn_metadata::query::{LocatedPlace, LocatedRange};
 use cairn_metadata::restore::{self, RestoreProgress, RestoreTarget, next_generation};
+use cairn_oplog::{LogDrive, Tail, search_tail};
 use cairn_placement::placement_of;
 use cairn_repair::FaultQueue;
 use cairn_state_machine::rows::backup::BackupOptions;
@@ -37,6 +38,7 @@ use super::read_only::ReadOnlyFs;
 use super::writer::Failure;
 use super::{Reporter, Request};
 use crate::backup::ExternalSettings;
+use crate::drives::layout::LogLocation;
 use crate::drives::local::drive_options;
 use crate::drives::opening::open_all;
 use crate::environment::Environment;
@@ -121,6 +123,8 @@ enum Data {
         reader: StripeReader,
         scanned: Arc<ScannedDrives>,
         unusable: Vec<String>,
+        /// The metadata drives too. They stay locked.
+        dirs: Vec<Arc<DriveDir>>,
     },
 }
 
@@ -154,7 +158,8 @@ impl Source {
 
     async fn scan(env: &Environment, paths: &[PathBuf], reporter: &dyn Reporter) -> anyhow::Result<Self> {
         reporter.activity("opening the drives");
-        let (dirs, mut unusable) = lock_drives(env, paths)?;
+        let (all_dirs, mut unusable) = lock_drives(env, paths)?;
+        let dirs: Vec<_> = all_dirs.iter().filter(|dir| dir.identity().class == DriveClass::Data).cloned().collect();
         let Some(cluster) = dirs.first().map(|dir| dir.identity().cluster) else {
             anyhow::bail!("none of the directories is a data drive that can be read. {}", unusable.join("; "));
         };
@@ -180,7 +185,7 @@ impl Source {
             counted(drives.ids().len(), "drive"),
             unusable.iter().map(|reason| format!("\n  {reason}")).collect::<String>()
         );
-        let data = Data::Stripes { drives, reader, scanned, unusable };
+        let data = Data::Stripes { drives, reader, scanned, unusable, dirs: all_dirs };
         Ok(Self { repository, catalog, data, failing_files: Mutex::default() })
     }
 
@@ -238,11 +243,6 @@ impl Source {
 
     pub fn warnings(&self, rows: &Rows, request: &Request) -> Vec<String> {
         let mut warnings = self.catalog.problems.clone();
-        let wants_later_state = match request.target {
-            RestoreTarget::Latest => true,
-            RestoreTarget::Time(time) => time > rows.time(),
-            RestoreTarget::Index(_) => false,
-        };
         match &self.data {
             Data::Packs { .. } => {
                 let strict = self.catalog_of(request.timeline).and_then(|it| it.select_point(request.target, false));
@@ -251,7 +251,7 @@ impl Source {
                 }
                 let range = self.catalog.ranges().into_iter().rfind(|range| range.timeline == rows.timeline);
                 if let Some(end) = range.map(|range| range.last)
-                    && wants_later_state
+                    && wants_later_state(rows, request)
                     && self.catalog.points().iter().all(|point| point.index <= rows.point.index)
                     && end.time.to_system() > rows.point.time.to_system() + POINT_DELAY_MAX
                 {
@@ -262,17 +262,54 @@ impl Source {
                     ));
                 }
             }
-            Data::Stripes { scanned, unusable, .. } => {
+            Data::Stripes { unusable, .. } => {
                 warnings.extend(unusable.iter().map(|reason| format!("a drive is not used: {reason}")));
-                if wants_later_state && scanned.misses_files_after(rows.point.time) {
-                    warnings.push(format!(
-                        "the server ran well after {}, but these drives do not suffice for its later state; add more drives",
-                        timestamp(rows.point.time)
-                    ));
-                }
             }
         }
         warnings
+    }
+
+    /// A warning unless the drives show that `rows` are the last state of their server.
+    ///
+    /// The copy of the metadata on the drives can be far behind their log, even after a clean stop: it cannot be written on a full or
+    /// failing disk, or without a quorum.
+    pub async fn later_changes(
+        &self,
+        env: &Environment,
+        rows: &Rows,
+        request: &Request,
+    ) -> anyhow::Result<Option<String>> {
+        let Data::Stripes { scanned, dirs, unusable, .. } = &self.data else { return Ok(None) };
+        // If the copy continues, the request has chosen an earlier state.
+        let range = self.catalog.ranges().into_iter().rfind(|range| range.timeline == rows.timeline);
+        let is_end_of_copy = range.is_none_or(|range| range.last.index <= rows.point.index);
+        if !wants_later_state(rows, request) || !is_end_of_copy {
+            return Ok(None);
+        }
+        let time = timestamp(rows.point.time);
+        if scanned.misses_files_after(rows.point.time) {
+            return Ok(Some(format!(
+                "the server ran well after {time}, but these drives do not suffice for its later state; add more drives"
+            )));
+        }
+        let logs: Vec<LogDrive> = dirs.iter().map(|dir| LogLocation::of(dir).log_drive()).collect();
+        let (clock, entropy, index) = (env.clock.clone(), env.entropy.clone(), rows.point.index.0);
+        let search = move |log| search_tail(log, clock.clone(), &entropy, index, |entry| may_change_objects(entry));
+        let tails: Vec<Tail> = tokio::task::spawn_blocking(move || logs.into_iter().map(search).collect()).await?;
+        let finding = if tails.contains(&Tail::Found) {
+            format!("the operation log on the drives has changes after {time}")
+        } else if !unusable.is_empty() || tails.contains(&Tail::Unreadable) {
+            format!("a drive that cannot be read may have changes after {time}")
+        } else if tails.contains(&Tail::NotFound) {
+            return Ok(None);
+        } else {
+            format!(
+                "there may be changes after {time}, because these drives lack the operation log; add any metadata drives"
+            )
+        };
+        Ok(Some(format!(
+            "{finding}. Only a server can read later changes, so do not erase the drives: start a server on them, or on copies of them"
+        )))
     }
 
     /// Reads and verifies the stored bytes of a whole location.
@@ -353,6 +390,14 @@ impl Source {
     }
 }
 
+fn wants_later_state(rows: &Rows, request: &Request) -> bool {
+    match request.target {
+        RestoreTarget::Latest => true,
+        RestoreTarget::Time(time) => time > rows.time(),
+        RestoreTarget::Index(_) => false,
+    }
+}
+
 /// The extents of a damaged file are reported as missing, each with its object.
 fn unless_damaged<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match result {
@@ -361,7 +406,7 @@ fn unless_damaged<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
     }
 }
 
-/// Locks the data drives among `paths`, so that no server starts on them meanwhile. Also returns why the others cannot be used.
+/// Locks the drives among `paths`, so that no server starts on them meanwhile. Also returns why the others cannot be used.
 fn lock_drives(env: &Environment, paths: &[PathBuf]) -> anyhow::Result<(Vec<Arc<DriveDir>>, Vec<String>)> {
     let (mut dirs, mut unusable) = (Vec::<Arc<DriveDir>>::new(), Vec::new());
     let mut seen = BTreeSet::new();
@@ -405,9 +450,7 @@ fn lock_drives(env: &Environment, paths: &[PathBuf]) -> anyhow::Result<(Vec<Arc<
                 path.display()
             );
         }
-        if identity.class == DriveClass::Data {
-            dirs.push(Arc::new(dir));
-        }
+        dirs.push(Arc::new(dir));
     }
     Ok((dirs, unusable))
 }
