@@ -43,9 +43,9 @@ pub use consumers::{
     ConsumerId, Lag, Pending, ReplicationStatus, Rollback, consumers, failures, lag, needs_comparison, pending,
     predates_rollback, replication_status, targets, term_of_gap,
 };
-pub use deleted::{DeletedEntry, deleted_objects};
+pub use deleted::{DeletedEntry, DeletedPage, deleted_objects};
 pub use diff::{DiffEntry, DiffPage, DiffRequest, DiffStart, diff};
-pub use earlier_versions::{EarlierVersionsError, EarlierVersionsRequest, earlier_versions};
+pub use earlier_versions::{EarlierVersionsPage, EarlierVersionsRequest, earlier_versions};
 pub use listing::{ListEntry, ListPage, ListRequest, ListStart, has_catalog, list};
 pub use locate::{LocatedPlace, LocatedRange, locate};
 pub use moment::{InvalidMoment, Moment, MomentError, history_has_work, resolve_moment, snapshots};

@@ -107,7 +107,7 @@ pub struct SettingsArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     window: Option<u64>,
     /// Refuse writes instead of giving up history younger than this, at the limit or on full drives. It starts equal to
-    /// the window, and does not change with it
+    /// the window, and grows with it as long as the two are equal
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     guaranteed: Option<u64>,
     /// The most space that history may hold, such as 1TiB, or `none`

@@ -2,22 +2,25 @@
 //!
 //! A diff cannot find them all, because it misses a key that was both written and deleted between its two indexes.
 
-use cairn_core::{LogIndex, ObjectKey, WallTime};
+use cairn_core::{LogIndex, ObjectKey, VersionId, WallTime};
 use cairn_state_machine::past::{AsOf, PastRows};
 use cairn_state_machine::row::prefix_end;
 use cairn_state_machine::rows::change::ChangeRow;
 use cairn_state_machine::rows::history::{HistoryRow, PastRow};
-use cairn_state_machine::rows::object::ObjectRow;
+use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
 use cairn_state_machine::{Cursor, Row, RowError, RowSource, Table};
 
 use super::cursor::rows_under;
 use super::moment::snapshots;
 
-/// Bounds the keys that one page examines. Each costs a seek and a lookup.
-const KEYS_MAX: usize = 2048;
+/// A page ends after the key at which it has examined this many keys and past rows. Each costs a seek and a lookup.
+const LOOKUPS_MAX: usize = 2048;
 
 /// The most past rows of one key that are examined to find its last object. The newer rows may all be delete markers.
-const ROWS_PER_KEY_MAX: usize = 16;
+const ROWS_PER_KEY_MAX: usize = 1000;
+
+/// Versions of a key that were removed within this time count as removed by one purge.
+const PURGE_DURATION_MAX_MS: u64 = 10 * 60 * 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletedEntry {
@@ -29,7 +32,17 @@ pub struct DeletedEntry {
     pub deleted: Option<WallTime>,
 }
 
-/// Returns up to `limit` entries by key, and the `after` of the next page. More pages can follow a short or empty one.
+#[derive(Debug, Default)]
+pub struct DeletedPage {
+    /// Ordered by key.
+    pub entries: Vec<DeletedEntry>,
+    /// The deleted keys that have too many delete markers to tell whether an object precedes them.
+    pub unsearched: Vec<ObjectKey>,
+    /// The `after` of the next page. More pages can follow a short or empty one.
+    pub next: Option<ObjectKey>,
+}
+
+/// Returns up to `limit` entries.
 ///
 /// `rows` must be a view of the current state, and `present.index` the log index of that view.
 pub fn deleted_objects<S: RowSource + ?Sized>(
@@ -38,10 +51,10 @@ pub fn deleted_objects<S: RowSource + ?Sized>(
     prefix: &str,
     after: Option<&ObjectKey>,
     limit: usize,
-) -> Result<(Vec<DeletedEntry>, Option<ObjectKey>), RowError> {
-    let (bucket, mut entries) = (present.bucket, Vec::new());
+) -> Result<DeletedPage, RowError> {
+    let (bucket, mut page) = (present.bucket, DeletedPage::default());
     let Some(history) = HistoryRow::get(rows, &bucket)?.filter(|it| it.settings.is_some()) else {
-        return Ok((entries, None));
+        return Ok(page);
     };
     let snapshots: Vec<_> = snapshots(rows, bucket)?.into_iter().map(|(index, ..)| index).collect();
     let last_readable = |before: LogIndex| {
@@ -53,28 +66,54 @@ pub fn deleted_objects<S: RowSource + ?Sized>(
     if let Some(key) = after {
         cursor.seek(prefix_end(&PastRow::key_prefix(bucket, key)).as_deref());
     }
-    let mut scanned = 0;
+    let mut lookups = 0;
     while let Some((first, _)) = cursor.peek()? {
         let (_, key, _) = PastRow::parse_key(first)?;
         let exists = ObjectRow::get(rows, &(bucket, key.clone()))?.is_some_and(|row| row.object().is_some());
         let key_prefix = PastRow::key_prefix(bucket, &key);
-        for _ in 0..if exists { 0 } else { ROWS_PER_KEY_MAX } {
-            let Some((at, value)) = cursor.peek()?.filter(|(at, _)| at.starts_with(&key_prefix)) else { break };
+        let mut examined = 0;
+        let mut found: Option<(VersionId, DeletedEntry)> = None;
+        while !exists && let Some((at, value)) = cursor.peek()?.filter(|(at, _)| at.starts_with(&key_prefix)) {
             let Some(index) = last_readable(PastRow::decode(at, value)?.until.index) else { break };
+            if examined == ROWS_PER_KEY_MAX {
+                page.unsearched.push(key.clone());
+                found = None;
+                break;
+            }
             if let Some((row, until)) = PastRows(rows, AsOf { index, ..present }).newest(&key)?
                 && let (Some((attributes, _)), Some(until)) = (row.object(), until)
             {
                 let deleted = ChangeRow::get(rows, &(bucket, until))?.map(|change| change.time.displayed());
-                entries.push(DeletedEntry { key: key.clone(), size: attributes.size, index, deleted });
-                break;
+                match &found {
+                    Some((version, _)) if *version == row.version => {}
+                    // A tool that purges a key deletes its versions one by one, so that ever older ones become current. The key's
+                    // last object is the one that was current before that began.
+                    Some((version, later)) if *version > row.version || !is_same_purge(deleted, later.deleted) => break,
+                    _ => {
+                        let entry = DeletedEntry { key: key.clone(), size: attributes.size, index, deleted };
+                        found = Some((row.version, entry));
+                    }
+                }
+                // This version is only hidden by a delete marker, so the key was not purged.
+                if OlderVersionRow::get(rows, &(bucket, key.clone(), row.version))?.is_some() {
+                    break;
+                }
             }
             cursor.advance()?;
+            examined += 1;
         }
+        page.entries.extend(found.map(|(_, entry)| entry));
         cursor.seek(prefix_end(&key_prefix).as_deref());
-        scanned += 1;
-        if entries.len() >= limit || scanned >= KEYS_MAX {
-            return Ok((entries, cursor.peek()?.map(|_| key)));
+        lookups += 1 + examined;
+        if page.entries.len() >= limit || lookups >= LOOKUPS_MAX {
+            page.next = cursor.peek()?.map(|_| key);
+            break;
         }
     }
-    Ok((entries, None))
+    Ok(page)
+}
+
+/// If not, the earlier removal was deliberate, for example to return to the version before it.
+fn is_same_purge(earlier: Option<WallTime>, later: Option<WallTime>) -> bool {
+    earlier.zip(later).is_some_and(|(earlier, later)| later.0.abs_diff(earlier.0) <= PURGE_DURATION_MAX_MS)
 }

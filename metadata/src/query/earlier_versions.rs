@@ -8,7 +8,7 @@ use super::cursor::{SCANNED_ROWS_MAX, after, bucket_key};
 use super::diff::DiffEntry;
 
 /// The most noncurrent versions of one key that are examined.
-pub const VERSIONS_PER_KEY_MAX: usize = 100_000;
+const VERSIONS_PER_KEY_MAX: usize = 100_000;
 
 #[derive(Debug, Clone)]
 pub struct EarlierVersionsRequest<'a> {
@@ -23,28 +23,32 @@ pub struct EarlierVersionsRequest<'a> {
     pub limit: usize,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum EarlierVersionsError {
-    #[error(
-        "the key {0:?} has more than {VERSIONS_PER_KEY_MAX} later versions; copy the version that you need by its id"
-    )]
-    TooMany(String),
-    #[error(transparent)]
-    Rows(#[from] RowError),
+#[derive(Debug, Default)]
+pub struct EarlierVersionsPage {
+    /// The differences from the present to the earlier versions, by key. Every entry has a `to`.
+    pub entries: Vec<DiffEntry>,
+    /// The keys that have too many later versions to find the wanted one.
+    pub unsearched: Vec<ObjectKey>,
+    /// The `start_after` of the next page. More pages can follow a short or empty one.
+    pub next: Option<String>,
 }
 
-/// Returns the differences from the present to the earlier versions by key, and the `start_after` of the next page. Every entry has
-/// a `to`. More pages can follow a short or empty one.
+enum Search {
+    Found(Box<ObjectRow>),
+    NoObject,
+    TooManyVersions,
+}
+
 pub fn earlier_versions<S: RowSource + ?Sized>(
     rows: &S,
     request: &EarlierVersionsRequest<'_>,
-) -> Result<(Vec<DiffEntry>, Option<String>), EarlierVersionsError> {
+) -> Result<EarlierVersionsPage, RowError> {
     let key_of = |text: &str| bucket_key(Table::Object, request.bucket, text);
     let mut cursor = Cursor::new(rows, Table::Object, &key_of(request.prefix));
     if let Some(key) = request.start_after {
         cursor.seek(Some(&after(&key_of(key))));
     }
-    let (mut entries, mut scanned) = (Vec::new(), 0);
+    let (mut page, mut scanned) = (EarlierVersionsPage::default(), 0);
     while let Some((at, value)) = cursor.advance()? {
         let ((_, key), newest) = (ObjectRow::parse_key(&at)?, ObjectRow::decode(&at, &value)?);
         let is_deleted = newest.object().is_none();
@@ -53,29 +57,34 @@ pub fn earlier_versions<S: RowSource + ?Sized>(
             Some(time) => newest.modified.displayed() > time && (is_deleted || request.includes_changed),
         };
         scanned += 1;
-        if is_candidate
-            && let Some(wanted) = find_version(rows, request, &key, &mut scanned)?
-            && !is_same_object(Some(&wanted), Some(&newest))
-        {
-            entries.push(DiffEntry { key: key.clone(), from: (!is_deleted).then_some(newest), to: Some(wanted) });
+        if is_candidate {
+            match find_version(rows, request, &key, &mut scanned)? {
+                Search::Found(wanted) if !is_same_object(Some(&*wanted), Some(&newest)) => {
+                    let from = (!is_deleted).then_some(newest);
+                    page.entries.push(DiffEntry { key: key.clone(), from, to: Some(*wanted) });
+                }
+                Search::Found(_) | Search::NoObject => {}
+                Search::TooManyVersions => page.unsearched.push(key.clone()),
+            }
         }
-        if entries.len() >= request.limit || scanned >= SCANNED_ROWS_MAX {
-            return Ok((entries, Some(key.as_str().to_owned())));
+        if page.entries.len() >= request.limit || scanned >= SCANNED_ROWS_MAX {
+            page.next = Some(key.as_str().to_owned());
+            break;
         }
     }
-    Ok((entries, None))
+    Ok(page)
 }
 
-/// The noncurrent object that the request selects for `key`, if any.
+/// Looks for the noncurrent object that the request selects for `key`.
 fn find_version<S: RowSource + ?Sized>(
     rows: &S,
     request: &EarlierVersionsRequest<'_>,
     key: &ObjectKey,
     scanned: &mut usize,
-) -> Result<Option<ObjectRow>, EarlierVersionsError> {
+) -> Result<Search, RowError> {
     let mut older = Cursor::new(rows, Table::OlderVersion, &OlderVersionRow::prefix(request.bucket, key));
     for _ in 0..VERSIONS_PER_KEY_MAX {
-        let Some((at, value)) = older.advance()? else { return Ok(None) };
+        let Some((at, value)) = older.advance()? else { return Ok(Search::NoObject) };
         let OlderVersionRow(row) = OlderVersionRow::decode(&at, &value)?;
         *scanned += 1;
         let is_selected = match request.time {
@@ -83,8 +92,8 @@ fn find_version<S: RowSource + ?Sized>(
             Some(time) => row.modified.displayed() <= time,
         };
         if is_selected {
-            return Ok(Some(row).filter(|row| row.object().is_some()));
+            return Ok(if row.object().is_some() { Search::Found(Box::new(row)) } else { Search::NoObject });
         }
     }
-    Err(EarlierVersionsError::TooMany(key.as_str().to_owned()))
+    Ok(Search::TooManyVersions)
 }

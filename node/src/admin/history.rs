@@ -95,9 +95,12 @@ fn merge(
         keep: it.keep,
         protected: it.protected,
     };
+    let window = change.window_seconds.unwrap_or(base.window);
+    // If the whole window was guaranteed, a longer one is too. A guarantee is never lowered unless the request says so.
+    let guaranteed = if base.guaranteed == base.window { window.max(base.guaranteed) } else { base.guaranteed };
     let settings = stored::HistorySettings {
-        window: change.window_seconds.unwrap_or(base.window),
-        guaranteed: change.guaranteed_seconds.unwrap_or(base.guaranteed),
+        window,
+        guaranteed: change.guaranteed_seconds.unwrap_or(guaranteed),
         limit: change.limit_bytes.unwrap_or(base.limit),
         schedule: change.schedule.map_or(base.schedule, |wanted| wanted.map(schedule)),
     };

@@ -6,7 +6,7 @@ use cairn_admin_api::api::backup::{BackupRequest, BackupTarget};
 use cairn_admin_api::api::history::{RestoreObjectsRequest, RestorePlan, RestoredObjects};
 use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::format::backup::extraction_advice;
-use cairn_admin_api::format::{bytes, counted, restore, timestamp};
+use cairn_admin_api::format::{bytes, counted, restore, shell, timestamp};
 use cairn_admin_api::{Empty, ErrorCode, endpoints};
 use cairn_core::WallTime;
 use clap::Args;
@@ -40,6 +40,12 @@ pub struct RestoreArgs {
 
 pub async fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let RestoreArgs { bucket, prefix, to, changed, dry_run, yes, connection } = args;
+    if let Some((name, folder)) = bucket.split_once('/') {
+        anyhow::bail!(
+            "give the bucket and the folder separately, as in `cairn bucket restore {name} --prefix {}`",
+            shell::quote(folder)
+        );
+    }
     let client = connection.client()?;
     let request = RestoreObjectsRequest { bucket, prefix, to, changed, after: None, planned_index: None };
     let plan = match plan(&client, request.clone()).await {
@@ -50,6 +56,9 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
         }
     };
     let mut text = render_plan(&request, &plan);
+    if let Some(warning) = restore::unsearched(&plan) {
+        text += &format!("{warning}\n");
+    }
     if plan.keys.restore == 0
         && let Some(advice) =
             backup_advice(&client, &request.bucket, request.prefix.as_deref(), request.to.as_deref()).await
@@ -58,7 +67,7 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     }
     if dry_run || plan.keys.restore == 0 {
         output::print(connection.json, &plan, text)?;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(output::exit_code(plan.unsearched.is_empty()));
     }
     output::print_interim(connection.json, &text);
     output::confirm(yes, "Restore these objects?")?;
@@ -115,7 +124,11 @@ fn render_plan(request: &RestoreObjectsRequest, plan: &RestorePlan) -> String {
     text.line(format!("This restores {objects} ({size}) in {subject} from {source}:"));
     for key in &plan.keys.sample {
         let replaced = key.old_size.map(|size| format!(", replacing the current {}", bytes(size))).unwrap_or_default();
-        text.line(format!("  {} ({}{replaced})", output::escape(&key.key), bytes(key.new_size.unwrap_or_default())));
+        // If the deletion is older than the window, the object is that of a snapshot, and may not be the last one.
+        let written =
+            key.new_modified_ms.map(|time| format!(", written {}", timestamp(WallTime(time)))).unwrap_or_default();
+        let size = bytes(key.new_size.unwrap_or_default());
+        text.line(format!("  {} ({size}{written}{replaced})", output::escape(&key.key)));
     }
     if let more @ 1.. = plan.keys.restore.saturating_sub(plan.keys.sample.len() as u64) {
         text.line(format!("  and {more} more"));

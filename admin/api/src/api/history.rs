@@ -272,6 +272,8 @@ pub struct KeyDiff {
     pub old_size: Option<u64>,
     /// Its size at the second moment; null if it was deleted.
     pub new_size: Option<u64>,
+    /// When the object of the second moment was written, in milliseconds since the Unix epoch; null if it was deleted.
+    pub new_modified_ms: Option<u64>,
 }
 
 /// How a key differs.
@@ -453,6 +455,9 @@ pub struct RestorePlan {
     pub replace: u64,
     /// How long history guarantees to keep the replaced objects. Null in a versioned bucket, which keeps them as versions.
     pub replaced_kept_seconds: Option<u64>,
+    /// The first few keys that are left out, because they have too many delete markers or later versions to be searched.
+    #[serde(default)]
+    pub unsearched: Vec<String>,
     /// The keys, as in the plan of a rewind. None is deleted.
     pub keys: RewindPlan,
 }
@@ -461,6 +466,8 @@ impl RestorePlan {
     /// Adds the next page.
     pub fn add(&mut self, page: Self) {
         self.replace += page.replace;
+        self.unsearched.extend(page.unsearched);
+        self.unsearched.truncate(RewindPlan::SAMPLE_MAX);
         self.keys.add(page.keys);
     }
 }

@@ -25,6 +25,17 @@ pub fn source(plan: &RestorePlan) -> &'static str {
     }
 }
 
+/// A warning if the plan leaves keys out.
+pub fn unsearched(plan: &RestorePlan) -> Option<String> {
+    (!plan.unsearched.is_empty()).then(|| {
+        format!(
+            "Some keys have too many delete markers or later versions to be searched, and are left out, such as {:?}. If history has a moment \
+             at which they existed, restore that moment. Otherwise copy the versions that you need by their ids.",
+            plan.unsearched
+        )
+    })
+}
+
 pub fn summary(result: &RestoredObjects) -> String {
     let mut text = format!("Restored {}.", counted(result.restored, "object"));
     if result.skipped > 0 {

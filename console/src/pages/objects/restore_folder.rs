@@ -82,7 +82,8 @@ pub async fn plan(cx: &Context<'_>) -> Result<Reply> {
         } else {
             " For an overwritten object, give a moment, and replace the changed objects."
         };
-        let text = format!("There is nothing to restore from {}.{hint}", restore::source(&plan));
+        let nothing = || format!("There is nothing to restore from {}.{hint}", restore::source(&plan));
+        let text = restore::unsearched(&plan).unwrap_or_else(nothing);
         return Ok(out_of_reach(cx, &requested, text).await);
     }
     let mut command = Command::new("cairn bucket restore").arg(&request.bucket);
@@ -115,11 +116,16 @@ fn describe(plan: &RestorePlan) -> Markup {
         }
         ul {
             @for it in keys.sample.iter().take(SAMPLE_MAX) {
-                li { code { (ui::text(&it.key)) } @if it.old_size.is_some() { ", replacing the current object" } }
+                li {
+                    code { (ui::text(&it.key)) }
+                    @if let Some(time) = it.new_modified_ms { ", written " (ui::time(time)) }
+                    @if it.old_size.is_some() { ", replacing the current object" }
+                }
             }
             @if others > 0 { li.muted { "and " (ui::number(others)) " more" } }
         }
         p { (restore::consequence(plan)) }
+        @if let Some(warning) = restore::unsearched(plan) { (ui::notice(Tone::Warning, warning)) }
         @if keys.public > 0 {
             (ui::notice(Tone::Danger, format!("Restored ACLs make {} public.", counted(keys.public, "object"))))
         }

@@ -44,7 +44,8 @@ fn describe(DiffEntry { key, from, to }: &DiffEntry) -> KeyDiff {
         (_, None) => KeyChange::Deleted,
         _ => KeyChange::Changed,
     };
-    KeyDiff { key: key.as_str().to_owned(), change, old_size, new_size }
+    let new_modified_ms = to.as_ref().map(|row| row.modified.displayed().as_millis());
+    KeyDiff { key: key.as_str().to_owned(), change, old_size, new_size, new_modified_ms }
 }
 
 pub async fn diff(deps: Deps, caller: Caller, request: DiffRequest) -> Result<DiffPage> {
@@ -71,7 +72,8 @@ pub async fn deleted_objects(deps: Deps, caller: Caller, request: DeletedObjects
     let (bucket, _) = scope.listable_bucket(&request.bucket, &prefix)?;
     let after = request.after.map(ObjectKey::new).transpose().map_err(invalid)?;
     let present = AsOf { bucket, index: scope.view.index(), administrator: scope.is_administrator() };
-    let (entries, next) = query::deleted_objects(&scope.view, present, &prefix, after.as_ref(), DELETED_PAGE_MAX)?;
+    let query::DeletedPage { entries, next, .. } =
+        query::deleted_objects(&scope.view, present, &prefix, after.as_ref(), DELETED_PAGE_MAX)?;
     let objects = entries.into_iter().map(|DeletedEntry { key, size, index, deleted }| DeletedObject {
         key: key.to_string(),
         size,

@@ -13,7 +13,7 @@ use cairn_core::{BucketId, LogIndex, ObjectKey, WallTime};
 use cairn_gateway::BulkAccess;
 use cairn_iam::history as action;
 use cairn_identity::Caller;
-use cairn_metadata::query::{self, DiffEntry, EarlierVersionsError, EarlierVersionsRequest, Moment};
+use cairn_metadata::query::{self, DiffEntry, EarlierVersionsRequest, Moment};
 use cairn_state_machine::operation::{Guard, HistoryChange, KeyRestore, RestoreSource};
 use cairn_state_machine::past::{AsOf, PastRows};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
@@ -43,6 +43,8 @@ enum Source {
 /// One page of the keys to restore. Each entry has a `to`.
 struct Page {
     entries: Vec<(DiffEntry, RestoreSource)>,
+    /// The keys that have too many delete markers or later versions to be searched. They must not hold up the others.
+    unsearched: Vec<ObjectKey>,
     next: Option<String>,
 }
 
@@ -64,7 +66,13 @@ impl Page {
         if by_key.len() > PAGE_MAX {
             next = by_key.keys().nth(PAGE_MAX - 1).cloned();
         }
-        Self { entries: by_key.into_values().take(PAGE_MAX).collect(), next }
+        let mut unsearched = [self.unsearched, other.unsearched].concat();
+        unsearched.retain(|key| {
+            !by_key.contains_key(key.as_str()) && next.as_deref().is_none_or(|last| key.as_str() <= last)
+        });
+        unsearched.sort();
+        unsearched.dedup();
+        Self { entries: by_key.into_values().take(PAGE_MAX).collect(), unsearched, next }
     }
 }
 
@@ -118,13 +126,13 @@ fn read_page(scope: &Scope, bucket: BucketId, source: Source, request: &RestoreO
         Source::DeletedInHistory => {
             let after = after.map(ObjectKey::new).transpose().map_err(invalid)?;
             let present = AsOf { bucket, index: view.index(), administrator };
-            let (deleted, next) = query::deleted_objects(view, present, prefix, after.as_ref(), PAGE_MAX)?;
+            let page = query::deleted_objects(view, present, prefix, after.as_ref(), PAGE_MAX)?;
             let mut entries = Vec::new();
-            for query::DeletedEntry { key, index, .. } in deleted {
+            for query::DeletedEntry { key, index, .. } in page.entries {
                 let to = PastRows(view, AsOf { index, ..present }).newest(&key)?.map(|(row, _)| row);
                 entries.push((DiffEntry { key, from: None, to }, RestoreSource::History(index)));
             }
-            Ok(Page { entries, next: next.map(|key| key.to_string()) })
+            Ok(Page { entries, unsearched: page.unsearched, next: page.next.map(|key| key.to_string()) })
         }
         Source::DeletedInBoth => {
             let in_history = read_page(scope, bucket, Source::DeletedInHistory, request)?;
@@ -143,20 +151,21 @@ fn read_page(scope: &Scope, bucket: BucketId, source: Source, request: &RestoreO
                 (Some(current), Some(earlier)) => request.changed && current.version != earlier.version,
             };
             let entries = page.entries.into_iter().filter(is_wanted).map(|entry| (entry, RestoreSource::History(to)));
-            Ok(Page { entries: entries.collect(), next: page.next.map(|next| next.to_string()) })
+            Ok(Page {
+                entries: entries.collect(),
+                unsearched: Vec::new(),
+                next: page.next.map(|next| next.to_string()),
+            })
         }
         Source::Versions(time) => {
             let (includes_changed, start_after) = (request.changed, after);
             let query = EarlierVersionsRequest { bucket, prefix, time, includes_changed, start_after, limit: PAGE_MAX };
-            let (found, next) = query::earlier_versions(view, &query).map_err(|error| match error {
-                EarlierVersionsError::TooMany(_) => conflict(error),
-                EarlierVersionsError::Rows(error) => error.into(),
-            })?;
+            let query::EarlierVersionsPage { entries, unsearched, next } = query::earlier_versions(view, &query)?;
             let with_source = |entry: DiffEntry| {
                 let version = entry.to.as_ref()?.version;
                 Some((entry, RestoreSource::Version(version)))
             };
-            Ok(Page { entries: found.into_iter().filter_map(with_source).collect(), next })
+            Ok(Page { entries: entries.into_iter().filter_map(with_source).collect(), unsearched, next })
         }
     }
 }
@@ -165,7 +174,7 @@ pub async fn plan(deps: Deps, caller: Caller, request: RestoreObjectsRequest) ->
     let scope = deps.open(&caller).await?;
     let (id, row) = scope.listable_bucket(&request.bucket, request.prefix.as_deref().unwrap_or_default())?;
     let source = choose_source(&scope, id, &row, &request)?;
-    let Page { entries, next } = read_page(&scope, id, source, &request)?;
+    let Page { entries, unsearched, next } = read_page(&scope, id, source, &request)?;
     let entries = Vec::from_iter(entries.into_iter().map(|(entry, _)| entry));
     let now = ResolvedMoment { index: scope.view.index().0, time_ms: scope.now.as_millis() };
     let (source, to, moment) = match source {
@@ -185,6 +194,7 @@ pub async fn plan(deps: Deps, caller: Caller, request: RestoreObjectsRequest) ->
         to,
         index: now.index,
         replace,
+        unsearched: unsearched.iter().map(ToString::to_string).collect(),
         keys: plan_of(&scope, (id, &row), moment, &entries, next)?,
     })
 }
@@ -194,11 +204,17 @@ pub async fn restore(deps: Deps, caller: Caller, request: RestoreObjectsRequest)
     let (id, row) = scope.listable_bucket(&request.bucket, prefix)?;
     scope.authorize(action::REWIND_BUCKET, &row)?;
     scope.authorize_bulk(BulkAccess::Rewind(prefix), id, &row)?;
-    let Page { entries, next } = read_page(&scope, id, choose_source(&scope, id, &row, &request)?, &request)?;
+    let Page { entries, unsearched, next } =
+        read_page(&scope, id, choose_source(&scope, id, &row, &request)?, &request)?;
     let guard = Guard { bucket: Some(id), ..scope.caller.principal.guard(scope.view.index()) };
     let (mut result, administrator) =
         (RestoredObjects { next, ..RestoredObjects::default() }, scope.is_administrator());
     drop(scope);
+    result.refused = unsearched.len() as u64;
+    result.exceptions = unsearched
+        .iter()
+        .map(|key| format!("{key}: it has too many delete markers or later versions to be searched"))
+        .collect();
     let (mut keys, mut operations) = (Vec::new(), Vec::new());
     for (DiffEntry { key, from, .. }, source) in entries {
         let replaces = from.map(|row| row.revision());
