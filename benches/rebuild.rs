@@ -164,7 +164,7 @@ fn name(disk: &Path) -> &str {
 /// Removes a disk and waits until the server detects that.
 fn lose(server: &Server, disk: &Path) {
     fs::remove_dir_all(disk).expect("the disk is removed");
-    while !server.cli(&["status"]).0.contains(&format!("{}: does not accept writes", name(disk))) {
+    while !server.cli(&["status"]).0.contains("[drive-failed]") {
         std::thread::sleep(Duration::from_millis(100));
     }
 }

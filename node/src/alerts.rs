@@ -382,7 +382,7 @@ impl Monitor {
             }
             Event::Recovery => format!("Cairn on {host} has recovered: {text}"),
             Event::Security => format!(
-                "Cairn on {host}: a change may have weakened its protection.{text}\nIf that was not intended, see `cairn log tail --audit --since 1d`."
+                "Cairn on {host}: a change affects its protection.{text}\nIf that was not intended, see `cairn log tail --audit --since 1d`."
             ),
             Event::Test => format!("Cairn on {host}: {text}"),
         };

@@ -23,7 +23,7 @@ pub enum AlertCommand {
     ///
     /// The server first sends a test message. It stores the URL encrypted, and never shows it again.
     #[command(
-        after_help = "Examples:\n  cairn alert add https://ntfy.sh/my-secret-topic\n  cairn alert add https://chat.example.org/hooks/abc --format slack --name chat\n  cairn alert add https://hc-ping.com/abc --heartbeat"
+        after_help = "Examples:\n  cairn alert add https://ntfy.sh/YOUR-SECRET-TOPIC\n  cairn alert add https://chat.example.org/hooks/abc --format slack --name chat\n  cairn alert add https://hc-ping.com/abc --heartbeat"
     )]
     Add(AddArgs),
     /// List the alerts and the thresholds

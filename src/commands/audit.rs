@@ -101,7 +101,7 @@ fn render(report: &AuditReport) -> String {
             )
         });
         text.line(format!(
-            "  drive {label} ({id}, {state}): {chunks}, {size}; garbage: {garbage_chunks}, {garbage}{on_disk}"
+            "  {label} ({id}, {state}): {chunks}, {size}; garbage: {garbage_chunks}, {garbage}{on_disk}"
         ));
     }
     text.into()

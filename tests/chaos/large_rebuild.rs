@@ -86,7 +86,7 @@ async fn large_rebuild_is_byte_exact() {
     // Remove the disk while the server has its files open.
     destroy(&disks[2]);
     objects.verify(&s3, "while a disk is missing").await;
-    while !server.cli(&["status"]).0.contains("disk-3: does not accept writes") {
+    while !server.cli(&["status"]).0.contains("[drive-failed]") {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let fresh = home.path().join("disk-7");

@@ -141,7 +141,7 @@ async fn drive_is_replaced_under_load() {
     let server = Launch::server(CAIRN, &state, &drives).start();
     destroy(&drives[2]);
     let started = std::time::Instant::now();
-    while !cli_unchecked(&server, &["status"]).contains("disk-3: does not accept writes") {
+    while !cli_unchecked(&server, &["status"]).contains("[drive-failed]") {
         assert!(started.elapsed() < Duration::from_secs(20), "the missing drive was not detected");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -45,10 +45,10 @@ pub(super) fn target(name: &str, change: &TargetChange) -> String {
 fn role_name(role: SiteRole) -> &'static str {
     match role {
         SiteRole::Primary => "the primary",
-        SiteRole::Stopped => "a primary that has stopped for a switch",
+        SiteRole::Stopped => "stop writing for a switch",
         SiteRole::Standby => "the standby",
-        SiteRole::Candidate => "a standby that has requested a switch",
-        SiteRole::Fenced => "fenced",
+        SiteRole::Candidate => "request a switch",
+        SiteRole::Fenced => "refuse writes (fenced)",
     }
 }
 

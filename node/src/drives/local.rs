@@ -118,8 +118,8 @@ pub enum ClearError {
     #[error("the drive has been replaced, so its errors cannot be cleared")]
     Replaced,
     #[error(
-        "taking the drive back opens all drives of its node again, but {0} is detached or cannot be read. Nothing was changed: \
-         see `cairn status`"
+        "nothing was changed, because {0} is detached or cannot be read, and the node must open all of its drives again to use the \
+         cleared one. First mount or replace that drive: see `cairn status`"
     )]
     Unsafe(String),
 }

@@ -293,7 +293,9 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
             let message = format!("{} cannot read or write a part of its metadata: {error}", owner(seen.status, node));
             let (level, remedy) = match seen.has_lost_rows {
                 true => (SafetyLevel::Lost, LOST_ROWS_REMEDY),
-                false => (Degraded, "Check its drives and their free space."),
+                false => {
+                    (Degraded, "If one of its drives has failed, replace that. Otherwise free some space on them.")
+                }
             };
             findings.add_with_remedy(FindingKind::MetadataDegraded, level, message, remedy);
         }

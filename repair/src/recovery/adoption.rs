@@ -401,7 +401,9 @@ fn record(
         report.quarantine.count(view, chunk.name.write, chunk.stored_bytes)?;
     }
     for entry in new_extents {
-        let (offset, length, is_last) = (entry.object_offset, entry.length, entry.is_last());
+        // Offsets in the object count the bytes before compression.
+        let length = entry.logical_length().map_or(entry.length, u64::from);
+        let (offset, is_last) = (entry.object_offset, entry.is_last());
         match objects.add(entry.write_id(), Fragment { offset, length, is_last, payload: entry.is_encrypted() }) {
             Assembled::Complete(encrypted) if encrypted.contains(&true) => unknown.encrypted_objects += 1,
             Assembled::Complete(_) => unknown.complete_objects += 1,

@@ -130,8 +130,13 @@ pub fn advice(backup: &BackupStatus) -> Option<String> {
     let state = failure.map(|failure| {
         format!("the {name} has been failing since {}: {}", timestamp(WallTime(failure.since_ms)), failure.reason)
     });
+    // The restore points of a backup that has the objects do not depend on the deleted data that the drives keep.
+    let has_objects = backup.data.is_some_and(|data| data.enabled);
     let consequence = match failure.and_then(|failure| failure.hold_until_ms) {
         Some(until) => Some(format!("Deleted data is kept for it until {}", timestamp(WallTime(until)))),
+        None if has_objects => backup.hold_released.then(|| {
+            format!("Deleted data is no longer kept for the {name}, so it can be restored only to the times that `cairn backup ls` lists")
+        }),
         None => backup.hold_released.then(|| {
             format!("Deleted data is no longer kept for the {name}, so a restore from it may have unreadable objects")
         }),
@@ -150,7 +155,7 @@ pub fn advice(backup: &BackupStatus) -> Option<String> {
              file is deleted there meanwhile. Stop the copy that is not production, and run `cairn backup take-over` on production"
         )
     });
-    let shortened = backup.shortened_to_index.map(|index| {
+    let shortened = backup.shortened_to_index.filter(|_| !has_objects).map(|index| {
         format!(
             "The restore window of the {name} is shortened: deleted data was freed early, because space was low, \
              so a restore to before index {index} is refused. If space is low, add drives or choose a shorter --window"
@@ -232,7 +237,11 @@ pub fn extraction_advice(
         return "The backup has no restore point with the data of objects".to_owned();
     };
     let [first, last] = [&range.first, &range.last].map(|point| WallTime(point.time_ms));
-    let period = format!("{} to {}", timestamp(first), timestamp(last));
+    let period = if first == last {
+        format!("only {}", timestamp(first))
+    } else {
+        format!("{} to {}", timestamp(first), timestamp(last))
+    };
     match time {
         Some(time) if time < first => format!("The backup does not have that moment either; it covers {period}"),
         Some(time) if time <= last => format!("The backup has that moment. To get its files, run {command}"),

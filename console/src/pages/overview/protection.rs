@@ -77,7 +77,7 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
             td { (badge(stored.buckets_with_undo == stored.buckets.max(1), window.is_some() || stored.buckets_with_undo > 0)) }
             td {
                 "Versioning or history is on for " (stored.buckets_with_undo) " of " (counted(stored.buckets, "bucket")) "."
-                @if let Some(seconds) = window { " The restore window is " (duration::elapsed(seconds)) ", but a restore replaces all buckets." }
+                @if let Some(seconds) = window { " The backup reaches back " (duration::elapsed(seconds)) ", and " code { "cairn extract" } " gets single files from it." }
             }
         }
         tr {

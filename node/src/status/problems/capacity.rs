@@ -4,7 +4,7 @@ use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity, Subject};
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness, HolderKind, SpaceHolder};
 use cairn_admin_api::format::advice::ADD_DRIVE;
-use cairn_admin_api::format::{bytes, counted, duration};
+use cairn_admin_api::format::{bytes, counted, duration, shell};
 use cairn_core::Geometry;
 
 /// A drive is filling up if it will be nearly full within this many days.
@@ -108,7 +108,15 @@ fn step(status: &ClusterStatus) -> String {
     }
     let stripe_width = status.standard.parse::<Geometry>().map_or(usize::MAX, Geometry::positions);
     if capacity.drives.len() > stripe_width && capacity.drives.iter().any(|drive| drive.state == Fullness::Normal) {
-        steps.push("Other drives have room: run `cairn rebalance apply` to move data to them.".to_owned());
+        steps.push("Other drives have room, so first run `cairn rebalance apply`. If it finds the data balanced already, go on to the next step.".to_owned());
+        if !capacity.full_nodes.is_empty()
+            && let Some(full) = capacity.drives.iter().filter(|it| it.state == Fullness::Full).min_by_key(|it| &it.name)
+        {
+            steps.push(format!(
+                "A rebalance does not move the metadata, so if writes are still refused, empty the full drive with `cairn drive drain {} --wait`.",
+                shell::quote(&full.name)
+            ));
+        }
     }
     steps.push(format!("To make room without losing anything, {}", other_ways()));
     match &capacity.largest {
@@ -135,7 +143,7 @@ fn delays(holder: &SpaceHolder, status: &ClusterStatus) -> Vec<String> {
     }
     if holder.backup_window_seconds > 0 {
         delays.push(format!(
-            "The external backup keeps deleted data on the drives for {}, so the space may not return sooner.",
+            "The external backup keeps deleted data on the drives for {}, or until writes need the space.",
             duration::exact(holder.backup_window_seconds)
         ));
     }
@@ -158,7 +166,8 @@ fn release(holder: &SpaceHolder) -> String {
         HolderKind::ObjectsWithHistory => format!(
             "Bucket {bucket} holds {size}. Its history keeps what you delete, so freeing space takes two steps. First delete objects that \
              you no longer need; in a versioned bucket, delete them by version id, because a delete marker frees nothing. When \
-             `cairn du` shows their size as history, let the history go, as described in docs/how-to/capacity.md."
+             `cairn du` shows their size as history, run `cairn bucket history {bucket} --window 0s --guaranteed 0s`. That discards ALL \
+             history of the bucket, and keeps no new history until you set both options again (docs/how-to/capacity.md)."
         ),
         HolderKind::Versions => format!(
             "Bucket {bucket} holds {size} in current and old versions, which `cairn du {bucket}` shows. Delete objects by version id, \

@@ -76,7 +76,12 @@ pub(super) fn failure(status: &ClusterStatus, drive: &Drive, findings: &[&Safety
     };
     // The message already says how much of a lost drive remains to be rebuilt.
     let is_new = |finding: &&SafetyFinding| drive.state != DriveState::Lost || finding.kind != FindingKind::DriveFailed;
-    let details = messages(&findings.iter().copied().filter(is_new).collect::<Vec<_>>());
+    // For a detached drive, these findings would only repeat the message.
+    let repeats = |finding: &&SafetyFinding| {
+        drive.fault == Some(FaultKind::Detached)
+            && matches!(finding.kind, FindingKind::DriveFailed | FindingKind::MetadataDegraded)
+    };
+    let details = messages(&findings.iter().copied().filter(|it| is_new(it) && !repeats(it)).collect::<Vec<_>>());
     let message = format!("{name} {state}, {}", consequence(status));
     let problem = Problem::new(ProblemKind::DriveFailed, severity, message, next).about(drive).with_details(details);
     Problem { since_ms: drive.failed_since_ms, ..problem }
