@@ -194,8 +194,8 @@ impl MetadataStore {
         Ok(Self { identity, log, report, failed_at_start, foreign, reserves, log_end, node: started?, markers })
     }
 
-    /// Starts a member of a cluster, and retries while its log [is unusable](StoreError::is_unusable). The caller discards such a
-    /// log, so a transient error must be ruled out first.
+    /// Starts a member of a cluster, and retries while it [needs a readmission](StoreError::needs_readmission). The caller then discards
+    /// its log, so a transient error must be ruled out first.
     pub async fn start_with_retries(
         env: &Environment,
         locked: &LockedDrives,
@@ -204,7 +204,7 @@ impl MetadataStore {
         let mut delays = RETRY_DELAYS.into_iter();
         loop {
             let error = match Self::start(env, locked, member.clone(), RecoveryDirectives::default()).await {
-                Err(error) if error.is_unusable() => error,
+                Err(error) if error.needs_readmission() => error,
                 started => return started,
             };
             let Some(delay) = delays.next() else { return Err(error) };

@@ -34,23 +34,35 @@ const LOOKUPS_MAX: usize = 64;
 
 pub(super) async fn read(
     (node, client): (MetadataNode, Client),
-    caller: Caller,
+    mut caller: Caller,
     request: LogRequest,
 ) -> Result<LogPage> {
     let account = caller.authorize_trail().map_err(IdentityError::from)?;
+    let is_long_poll = request.wait > 0;
+    let page = read_page(&node, &client, account, request).await?;
+    // The caller's key may have been revoked during the wait.
+    if is_long_poll {
+        let view = client.read_stale();
+        caller.principal = caller.principal.refresh((&view, view.index())).map_err(IdentityError::from)?;
+        caller.authorize_trail().map_err(IdentityError::from)?;
+    }
+    Ok(page)
+}
+
+async fn read_page(node: &MetadataNode, client: &Client, account: EntityId, request: LogRequest) -> Result<LogPage> {
     if let Some(bucket) = request.bucket.as_ref().filter(|bucket| !is_bucket_filter(bucket)) {
         return Err(invalid(format_args!("{bucket:?} is not a bucket name or id")));
     }
     let tenant = Some(account).filter(|account| *account != EntityId::DEFAULT_ACCOUNT);
     if request.audit == Some(true) || tenant.is_some() {
-        return trail::read(&client, tenant, &request).await;
+        return trail::read(client, tenant, &request).await;
     }
     if request.before.is_some() {
         return Err(invalid("`before` applies only to the audit trail"));
     }
     let from = match (request.from, request.since_ms) {
         (Some(from), _) => LogIndex(from),
-        (None, Some(since)) => first_since(&node, client.applied_index(), WallTime(since)).await?,
+        (None, Some(since)) => first_since(node, client.applied_index(), WallTime(since)).await?,
         (None, None) => LogIndex((client.read_stale().index().0 + 1).saturating_sub(ENTRIES_DEFAULT)),
     };
     if request.wait > 0 {
@@ -66,7 +78,7 @@ pub(super) async fn read(
         page => page?,
     };
     let from = page.entries.first().map_or(page.next, |entry| entry.index);
-    let mut builder = PageBuilder::new(&node, client.read_stale());
+    let mut builder = PageBuilder::new(node, client.read_stale());
     let mut changes = Vec::new();
     for entry in &page.entries {
         builder.entry(entry, request.bucket.as_deref(), &mut changes).await?;

@@ -52,8 +52,15 @@ impl StoreError {
         }
     }
 
-    /// Whether a new log cannot be created although no drive has failed, because each holds the log of another member id.
-    pub fn has_only_foreign_logs(&self) -> bool {
+    /// Whether a member of a cluster must discard its log, and ask for a new member id.
+    pub fn needs_readmission(&self) -> bool {
+        self.is_unusable() || self.has_only_foreign_logs()
+    }
+
+    /// Whether a new log cannot be created although no drive has failed, because each holds the log of another member id. A disk
+    /// that has returned stale data while the node was joining can cause that, and no later start would change it. A member that has
+    /// finished joining reports the same state as a lost log.
+    fn has_only_foreign_logs(&self) -> bool {
         matches!(self, Self::Log(OpLogError::Rejected { rejection: RecoveryRejection::NoDrives, failed }) if failed.is_empty())
     }
 

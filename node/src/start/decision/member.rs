@@ -53,9 +53,7 @@ pub fn without_log(
     returned_drive: impl FnOnce() -> Option<PathBuf>,
     has_reopened: bool,
 ) -> WithoutLog {
-    // A disk that has returned stale data while the node was joining can leave it with a member id and the log of another one. No
-    // later start would change that. A member that has finished joining reports the same state as a lost log.
-    if !error.is_unusable() && !error.has_only_foreign_logs() {
+    if !error.needs_readmission() {
         return WithoutLog::Fail;
     }
     match returned_drive() {
