@@ -208,7 +208,7 @@ const cairn = (() => {
 
   // Like `Command::arg` and `Command::option`.
   function argument(command, flag, word) {
-    if (word.startsWith("-")) return ` ${flag ? `${flag}=` : "-- "}${quote(word)}`;
+    if (word.startsWith("-")) return flag && ` ${flag}=${quote(word)}`;
     const isReference = !command.startsWith("cairn") && /^(fileb?|https?):\/\//.test(word);
     return ` ${flag && `${flag} `}${isReference ? `file://<(printf %s ${quote(word)})` : quote(word)}`;
   }
@@ -233,6 +233,7 @@ const cairn = (() => {
       if ("lines" in part.dataset) words = words.flatMap((text) => text.split("\n").map((line) => line.trim())).filter(Boolean);
       const hidesQuery = "secretQuery" in part.dataset && words[0]?.includes("?");
       if (hidesQuery) words = [words[0].replace(/\?.*/s, "?")];
+      part.toggleAttribute("data-hyphen", !flag && words.some((word) => word.startsWith("-")));
       part.textContent = words.map((word) => argument(part.closest("pre").textContent, flag, word + JSON.parse(suffix))).join("");
       if (hidesQuery) part.append('"$(cat query.txt)"');
     }

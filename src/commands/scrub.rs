@@ -19,6 +19,7 @@ pub enum ScrubCommand {
     /// Start a scrub now, on one drive or on all
     ///
     /// Damaged chunks are rebuilt. A scrub in progress restarts from the beginning. Later scrubs run on the normal two-week schedule.
+    /// The metadata is not included: the server verifies it once a day, and `cairn audit` reads all of it.
     #[command(after_help = "Examples:\n  cairn scrub start\n  cairn scrub start disk-3 --bytes-per-second 200MiB")]
     Start {
         /// A drive's path (NODE:PATH in a cluster) or id [default: all drives]

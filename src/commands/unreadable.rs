@@ -42,13 +42,11 @@ pub async fn run(UnreadableArgs { bucket, connection }: UnreadableArgs) -> anyho
         (_, false) => writeln!(out, "{} cannot be read", counted(count, "version"))?,
         (_, true) => writeln!(out, "at least {} cannot be read", counted(count, "version"))?,
     }
-    // Ignore errors: the caller may not be allowed to read the backup status, which is needed only for a warning.
-    if count > 0
-        && let Ok(status) = client.call(endpoints::GET_BACKUPS, &cairn_admin_api::Empty {}).await
-        && status.backups.iter().any(|backup| backup.data.is_some_and(|data| data.lost_bytes > 0))
-    {
+    // An object is listed if an extent that it uses is damaged, or a file of the backup that holds one. A copy of a range, which
+    // UploadPartCopy makes, may use only the intact bytes.
+    if count > 0 {
         output::notice(
-            "all objects in a damaged file of the backup are listed until its intact data is saved: try to read each before you delete it",
+            "try to download each object before you delete it: it is also listed if only data beside its own is damaged",
         );
     }
     Ok(output::exit_code(count == 0))

@@ -123,7 +123,7 @@ async fn start(dir: &Path, config: &NodeConfig, layout: &Layout) -> anyhow::Resu
         Err(error) => return Err(error),
         Ok(_) => {
             let status = wait_for_voters(dir).await?;
-            let console = console_lines(layout, &config.console).await;
+            let console = console_lines(dir, layout, &config.console).await?;
             output::println(banner(dir, layout, &read_nodes(dir)?, &status, console));
         }
     }
@@ -210,11 +210,16 @@ async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
 }
 
 /// The banner's lines about the console of the first node.
-async fn console_lines(layout: &Layout, settings: &ConsoleSettings) -> Vec<String> {
-    let NodeSpec { s3, console: Some(address), .. } = layout.node(1) else { return Vec::new() };
-    let link = connection::console_link(target(format!("http://{s3}"), layout.credentials())).await;
+async fn console_lines(dir: &Path, layout: &Layout, settings: &ConsoleSettings) -> anyhow::Result<Vec<String>> {
+    let NodeSpec { s3, console: Some(address), .. } = layout.node(1) else { return Ok(Vec::new()) };
+    // The nodes ignore the configured root key if it was revoked. The file then has one that works.
+    let credentials = Credentials::read(dir)?.context("credentials.json is missing")?;
+    let link = connection::console_link(target(format!("http://{s3}"), &credentials)).await;
     let link = link.map_or_else(|error| format!("unavailable: {error}"), |link| link.url);
-    vec![console::banner_line(&format!("http://{address}"), settings.url.as_ref()), format!("  login link   {link}")]
+    Ok(vec![
+        console::banner_line(&format!("http://{address}"), settings.url.as_ref()),
+        format!("  login link   {link}"),
+    ])
 }
 
 fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterStatus, console: Vec<String>) -> String {

@@ -28,10 +28,14 @@ impl Command {
         self.push(html! { " " (words) })
     }
 
-    /// Appends a positional argument. If it begins with a hyphen, `--` is put before it, so that it is not taken for an option.
+    /// Appends a positional argument. One that begins with a hyphen would be taken for an option, and after `--` the options that
+    /// follow would be taken for arguments. The style sheet hides such a command.
     pub fn arg(self, value: impl Display) -> Self {
         let value = value.to_string();
-        self.push(html! { (if value.starts_with('-') { " -- " } else { " " }) (quote(&value)) })
+        if value.starts_with('-') {
+            return self.push(html! { span data-hyphen {} });
+        }
+        self.push(html! { " " (quote(&value)) })
     }
 
     /// Appends a flag and its value. A value that begins with a hyphen is attached with `=`.
@@ -107,7 +111,7 @@ mod tests {
 
     #[test]
     fn values_are_neither_options_nor_file_names() {
-        assert_eq!(Command::new("cairn key add").arg("--root").0, "cairn key add -- --root");
+        assert_eq!(Command::new("cairn key add").arg("--root").0, "cairn key add<span data-hyphen></span>");
         let command = Command::new("aws").option("--key", "file://~/a").option("--prefix", "-a");
         assert_eq!(command.0, "aws --key file://&lt;(printf %s 'file://~/a') --prefix=-a");
     }

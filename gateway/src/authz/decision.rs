@@ -12,7 +12,7 @@ use cairn_metadata::{View, query};
 use cairn_objects::remote::RemoteObject;
 use cairn_objects::{ObjectError, ObjectVersion, lookup};
 use cairn_state_machine::operation::{Guard, ObjectGuard, VersionChoice};
-use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::encryption::DefaultEncryption;
@@ -304,6 +304,9 @@ impl Decision {
         if spec.requirement.action == requirements::PUT.action {
             decision.authorize_new_object(&request_context)?;
         }
+        if let (true, Some(object_ref)) = (request_context.operation == "DeleteObject", decision.target.object_ref()) {
+            decision.authorize_delete_marker(object_ref, &request_context)?;
+        }
         refuse_outdated_replication(&request_context)?;
         decision.refuse_two_way_replication(&request_context)?;
         opened?;
@@ -393,6 +396,20 @@ impl Decision {
             && !query::has_catalog(&self.view, self.bucket())?
             && !self.is_permitted_replica(request_context)?
         {
+            self.principal.authorize_bucket(history::COMMIT, &self.target.row, request_context)?;
+        }
+        Ok(())
+    }
+
+    /// Many delete markers among the records of the catalog count as a catalog too, because the search for a record is bounded.
+    /// In a bucket without a catalog, creating one therefore requires `cairn:Commit`.
+    fn authorize_delete_marker(
+        &self,
+        object: ObjectRef<'_>,
+        request_context: &RequestContext<'_>,
+    ) -> Result<(), GatewayError> {
+        let creates_marker = object.version.is_none() && self.target.row.versioning != Versioning::Off;
+        if creates_marker && object.key.starts_with(CATALOG_PREFIX) && !query::has_catalog(&self.view, self.bucket())? {
             self.principal.authorize_bucket(history::COMMIT, &self.target.row, request_context)?;
         }
         Ok(())
@@ -506,6 +523,7 @@ impl Decision {
             bucket_access.require(requirement, Some(object_ref), request_context)?;
             inputs = inputs.max(bucket_access.object_inputs(requirement, &self.principal));
         }
+        self.authorize_delete_marker(object_ref, request_context)?;
         self.guard_of(Some(object_ref), inputs)
     }
 

@@ -81,15 +81,22 @@ impl Admission {
             monitor.set_operation(spec.name);
         }
         let throttle = |limits| self.rate_limits.count(limits, monitor);
-        let mut admitted = self.authorizer.authorize(principal, request, throttle).await?;
+        let is_write = !matches!(*method, Method::GET | Method::HEAD);
+        let is_signed = principal.kind() != PrincipalKind::Anonymous;
+        let authorized = self.authorizer.authorize(principal, request, throttle).await;
+        // The bucket may exist at the primary, and not have arrived at this standby yet.
+        if is_write && is_signed && matches!(authorized, Err(GatewayError::Object(ObjectError::NoSuchBucket))) {
+            require_primary(&self.authorizer).await?;
+        }
+        let mut admitted = authorized?;
         // If the metadata is read-only, reject a write before its body is read. Do so only after authorization, so that the
         // cluster's state is not disclosed to unauthorized callers.
         if let Some(read_only) = self.authorizer.client.read_only()
-            && !matches!(*method, Method::GET | Method::HEAD)
+            && is_write
         {
             return Err(GatewayError::from(ObjectError::NeedsOperator(read_only.to_string())).into());
         }
-        if !matches!(*method, Method::GET | Method::HEAD) {
+        if is_write {
             require_primary(&self.authorizer).await?;
         }
         self.rate_limits.admit(spec.name, &mut admitted, monitor).await?;

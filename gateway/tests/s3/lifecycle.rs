@@ -141,6 +141,9 @@ async fn only_a_catalog_exempts_keys_from_expiration_and_not_every_writer_can_st
         assert_eq!(replica.send().await.status, status, "{actions:?}");
     }
     server.http.delete(record).await.ok();
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    server.http.put("/bucket?versioning=", versioning).await.ok();
+    writer.delete(record).await.assert_error(403, "AccessDenied");
     server.user_allowed(&["s3:PutObject", "cairn:Commit"], "*").await.put(record, "{}").await.ok();
     assert!(!expires(".iceberg/file").await && !expires(".iceberg/catalog/other").await && expires("file").await);
 }

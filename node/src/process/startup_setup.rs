@@ -102,6 +102,12 @@ async fn apply_with_retries(runtime: &NodeRuntime, setup: &Setup) -> anyhow::Res
                 terminal::notice(format_args!("starting without the setup: {error}"));
                 break;
             }
+            // After a change of the cluster secret, each node of a paired site replaces the site key at its start. This node has
+            // signed with its own, and another node, whose key came later, applies the setup.
+            Some(403) if Site::read(&runtime.client().read_stale())?.is_some() => {
+                terminal::notice(format_args!("starting without the setup: {error}"));
+                break;
+            }
             Some(500 | 503) if attempts < ATTEMPTS_MAX => tracing::warn!(%error, "cannot apply the setup; retrying"),
             _ => anyhow::bail!("cannot apply the setup: {error}"),
         }

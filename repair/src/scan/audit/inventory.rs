@@ -5,6 +5,7 @@
 //! in a newer view. A range of chunks is listed only if its digest differs from the expected one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -27,6 +28,9 @@ const DRIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most unreferenced chunks that are checked again, and the most missing chunks that are reported by name.
 const NAMES_MAX: usize = 10_000;
+
+/// The most garbage chunks that are recognized, at eight bytes each.
+const GARBAGE_MAX: usize = 8 << 20;
 
 /// The chunks on one drive, compared with the metadata.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,7 +57,7 @@ pub struct Comparison {
 pub(super) struct Comparer<'a> {
     drives: &'a Drives,
     inventories: BTreeMap<DriveId, Inventory>,
-    garbage: BTreeSet<(DriveId, ChunkName)>,
+    garbage: Garbage,
     unreferenced: BTreeSet<(DriveId, ChunkName)>,
     quarantine: BTreeMap<DriveId, Quarantine>,
     missing: Vec<(DriveId, ChunkName)>,
@@ -66,10 +70,14 @@ impl<'a> Comparer<'a> {
         drives: &'a Drives,
         selected: impl Iterator<Item = DriveId>,
     ) -> Result<Self, RowError> {
+        let garbage = Garbage::read(rows)?;
+        let problem = (garbage.hashes.len() == GARBAGE_MAX)
+            .then(|| format!("over {GARBAGE_MAX} chunks await garbage collection; try again when there are fewer"));
+        let inventory = Inventory { problem, ..Inventory::default() };
         Ok(Self {
             drives,
-            inventories: selected.map(|drive| (drive, Inventory::default())).collect(),
-            garbage: garbage(rows)?,
+            inventories: selected.map(|drive| (drive, inventory.clone())).collect(),
+            garbage,
             unreferenced: BTreeSet::new(),
             quarantine: BTreeMap::new(),
             missing: Vec::new(),
@@ -108,7 +116,7 @@ impl<'a> Comparer<'a> {
                     let capacity = NAMES_MAX.saturating_sub(self.missing.len());
                     self.missing.extend(missing.into_iter().take(capacity).map(|name| (drive, name)));
                     for name in others {
-                        if self.garbage.contains(&(drive, name)) {
+                        if self.garbage.contains(drive, name) {
                             inventory.garbage += 1;
                         } else {
                             inventory.unreferenced += 1;
@@ -128,12 +136,13 @@ impl<'a> Comparer<'a> {
 
     /// Checks the unreferenced chunks again in a newer view, and returns the result.
     pub(super) fn finish(mut self, newer: &impl RowSource) -> Result<Comparison, RowError> {
-        let garbage = garbage(newer)?;
+        drop(self.garbage);
+        let garbage = Garbage::read(newer)?;
         for (drive, name) in &self.unreferenced {
             let row = StripeRow::get(newer, &name.stripe)?;
             let placed = row.and_then(|row| row.positions.get(usize::from(name.position)).copied());
             let referenced = placed.is_some_and(|placed| (placed.drive, placed.write) == (*drive, name.write));
-            if referenced || garbage.contains(&(*drive, *name)) {
+            if referenced || garbage.contains(*drive, *name) {
                 self.inventories.entry(*drive).or_default().unreferenced -= 1;
             }
         }
@@ -184,12 +193,29 @@ async fn with_timeout<T>(
     tokio::time::timeout(DRIVE_TIMEOUT, response).await.unwrap_or_else(timed_out)
 }
 
-/// Reads all garbage rows into memory. Unlike the scan's `GarbageSet`, this set has no size limit.
-fn garbage(rows: &impl RowSource) -> Result<BTreeSet<(DriveId, ChunkName)>, RowError> {
-    let mut names = BTreeSet::new();
-    GarbageRow::scan(rows, &[Table::Garbage as u8], |key, row| {
-        names.insert((row.drive, key.chunk));
-        ControlFlow::Continue(())
-    })?;
-    Ok(names)
+/// The first [`GARBAGE_MAX`] garbage chunks. A collision of hashes would only count one unreferenced chunk as garbage.
+#[derive(Debug)]
+struct Garbage {
+    /// Sorted.
+    hashes: Vec<u64>,
+}
+
+impl Garbage {
+    fn read(rows: &impl RowSource) -> Result<Self, RowError> {
+        let mut hashes = Vec::new();
+        GarbageRow::scan(rows, &[Table::Garbage as u8], |key, row| {
+            hashes.push(Self::hash(row.drive, key.chunk));
+            if hashes.len() < GARBAGE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        hashes.sort_unstable();
+        Ok(Self { hashes })
+    }
+
+    fn hash(drive: DriveId, chunk: ChunkName) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((drive, chunk))
+    }
+
+    fn contains(&self, drive: DriveId, chunk: ChunkName) -> bool {
+        self.hashes.binary_search(&Self::hash(drive, chunk)).is_ok()
+    }
 }
