@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_harness::s3::unsigned;
 use cairn_harness::server::{Launch, Server};
-use cairn_harness::{S3, Testbed, page};
+use cairn_harness::{Guide, S3, Testbed};
 use cairn_node::config::credentials::Credentials;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -17,8 +17,6 @@ use serde_json::{Value, json};
 use crate::CAIRN;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
-
-const TROUBLESHOOTING: &str = include_str!("../../docs/how-to/troubleshooting.md");
 
 /// Repeats a command until its output contains `text`, and returns that output.
 fn wait_for(mut run: impl FnMut() -> String, text: &str) -> String {
@@ -91,17 +89,19 @@ async fn a_surviving_leader_reports_the_lost_quorum_before_and_after_its_restart
     let s3 = S3::new(&endpoint, root.clone());
     let user = s3.add_account("tenant").await;
     s3.make_bucket("films").await.ok();
+    s3.put("films", "title", vec![7; 3_000_000].into()).await.ok();
 
     // Just after the kill, gossip still reports the node as alive. The status must count it as down nevertheless.
     testbed.kill("three");
     let (text, _) = testbed.run("one", "cairn status");
     assert!(text.contains("2 of 3 alive, 3 voters (target 3), writes stop if a voter fails"), "{text}");
-    page::run(testbed, page::section(TROUBLESHOOTING, "A node is down"));
+    let mut guide = Guide::open("how-to/troubleshooting.md");
+    guide.follow(testbed, "A node is down");
 
     testbed.kill("two");
     let down = ["10.0.0.2:7000", "10.0.0.3:7000"];
     assert_no_quorum(testbed, "one", down);
-    page::run(testbed, page::section(TROUBLESHOOTING, "No quorum"));
+    guide.follow(testbed, "No quorum");
     assert_only_root_is_served(&endpoint, &root, &user).await;
 
     testbed.kill("one");
@@ -201,7 +201,7 @@ fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
     // Simulate a lazy unmount, which leaves an empty directory at the drive's path.
     fs::rename(&drives[2], home.path().join("detached")).unwrap();
     fs::create_dir(&drives[2]).unwrap();
-    let report = wait_for(|| server.cli(&["doctor"]).0, "does not accept writes");
+    let report = wait_for(|| server.cli(&["doctor"]).0, "was deleted, moved or unmounted");
     let replace = format!("cairn drive replace {} DIR", drives[2].display());
     assert!(report.contains("mounted") && report.contains(&replace), "{report}");
     assert_eq!(drive_at(&server, &drives[2])["available_bytes"], Value::Null);

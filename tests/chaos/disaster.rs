@@ -3,12 +3,10 @@
 use std::fs;
 
 use cairn_harness::object_mix::{MASTER_KEYS, ObjectMix};
-use cairn_harness::{S3, Testbed, page};
+use cairn_harness::{Guide, S3, Testbed};
 
 use crate::recover::{FAST_BACKUPS, body, destroy_metadata, s3, wait_for};
 use crate::{CAIRN, destroy};
-
-const RUNBOOK: &str = include_str!("../../docs/how-to/disaster-recovery.md");
 
 /// Forms a cluster with `disks` drives per machine, and writes the objects.
 async fn form(testbed: &mut Testbed, machines: &[&str], disks: usize) -> ObjectMix {
@@ -36,18 +34,23 @@ fn kill_and_destroy_metadata(testbed: &mut Testbed, machine: &str) {
     }
 }
 
-fn follow(testbed: &mut Testbed, section: &str) {
-    page::run(testbed, page::section(RUNBOOK, section));
+fn follow(testbed: &mut Testbed, heading: &str) {
+    Guide::open("how-to/disaster-recovery.md").follow(testbed, heading);
 }
 
-/// Follows the runbook's last section, and checks that the objects are intact before and after it.
-async fn finish(testbed: &mut Testbed, mix: &ObjectMix) -> S3 {
+/// Waits for the recovery, and checks the objects.
+async fn verify(testbed: &mut Testbed, mix: &ObjectMix) -> S3 {
     testbed.run_until_ok("one", "cairn recover status --wait");
     let s3 = s3(testbed, "one");
     mix.verify(&s3).await;
-    follow(testbed, "Finish the recovery");
-    mix.verify(&s3).await;
     s3
+}
+
+/// Takes the steps of the runbook's last section, whose output is that of another recovery. Checks the objects before and after them.
+async fn finish(testbed: &mut Testbed, mix: &ObjectMix) {
+    let s3 = verify(testbed, mix).await;
+    testbed.run_ok("one", "cairn recover salvage /srv/salvage && cairn recover finish --yes && cairn audit");
+    mix.verify(&s3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -60,7 +63,10 @@ async fn three_of_five_voters_are_lost() {
     mix.verify(&s3(&testbed, "two")).await;
     testbed.kill("three");
     ["one", "four"].into_iter().for_each(|machine| kill_and_destroy_metadata(&mut testbed, machine));
-    follow(&mut testbed, "Most voters are lost");
+    let mut guide = Guide::open("how-to/disaster-recovery.md");
+    // Either survivor can have received one more entry than the other.
+    guide.substitute("the log of node 1fcd3253354ea3bd", "the log of 10.0.0.2:7000");
+    guide.follow(&mut testbed, "Most voters are lost");
     ["one", "four"].into_iter().for_each(|machine| testbed.start(machine));
     finish(&mut testbed, &mix).await;
 }
@@ -71,7 +77,7 @@ async fn backup_from_before_deletes_and_a_drain_is_restored() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
     let mix = form(&mut testbed, &MACHINES, 3).await;
-    testbed.run_ok("one", "cairn backup enable /srv/backup --no-data --key-file /srv/backup.key");
+    testbed.run_ok("one", "cairn backup enable /srv/backup --no-data --key-file /etc/cairn/backup.key");
     testbed.run_until_ok("one", "cairn backup status --wait");
     let (backup, away) = (testbed.path("one", "/srv/backup"), testbed.path("one", "/srv/away"));
     fs::rename(&backup, &away).unwrap();
@@ -96,7 +102,10 @@ async fn backup_from_before_deletes_and_a_drain_is_restored() {
 
     follow(&mut testbed, "Restore an external backup");
     testbed.run_until_ok("one", &format!("cairn drive drain {drained} --wait --yes"));
-    let s3 = finish(&mut testbed, &mix).await;
+    let s3 = verify(&mut testbed, &mix).await;
+    follow(&mut testbed, "Finish the recovery");
+    testbed.run_ok("one", "cairn audit");
+    mix.verify(&s3).await;
     assert_eq!(s3.get("mix", "later").await.status(), Some(404));
     let salvaged = fs::read_dir(testbed.path("one", "/srv/salvage/objects/mix")).unwrap().map(Result::unwrap);
     let mut salvaged: Vec<_> = salvaged.map(|entry| fs::read(entry.path()).unwrap()).collect();

@@ -1,15 +1,16 @@
 //! Getting files back. The scenarios of `cairn extract` are in `tests/durability/extract.py`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use cairn_admin_api::format::timestamp;
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
 use cairn_harness::clients::Clients;
-use cairn_harness::server::Launch;
-use cairn_harness::{Testbed, page};
+use cairn_harness::guide::Outcome;
+use cairn_harness::{Guide, Testbed};
 
 use crate::CAIRN;
+use crate::pages::start_server;
 
 fn run_script(scenario: &str) {
     let Some(clients) = Clients::get(Path::new(env!("CARGO_TARGET_TMPDIR"))) else { return };
@@ -32,11 +33,8 @@ fn files_of_a_cluster_are_extracted_from_s3_and_from_drives() {
 async fn guide_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
-    std::fs::create_dir_all(testbed.path("one", "/srv")).unwrap();
-    let disks: Vec<PathBuf> = (1..=6).map(|number| testbed.path("one", &format!("/srv/disk-{number}"))).collect();
-    let launch = Launch::server(CAIRN, &testbed.path("one", "/etc/cairn"), &disks);
-    let server = launch.args(&["--form"]).env("CAIRN_BACKUP_INTERVAL_SECONDS", "1").start();
-    let s3 = server.s3();
+    testbed.env.push(("CAIRN_BACKUP_INTERVAL_SECONDS", "1"));
+    let s3 = start_server(&mut testbed, 6);
     for bucket in ["documents", "photos"] {
         s3.make_bucket(bucket).await.ok();
     }
@@ -58,17 +56,20 @@ async fn guide_matches_real_output() {
     for (bucket, key) in [("documents", documents[0]), ("documents", documents[1]), ("photos", "rome/forum.jpg")] {
         s3.delete(bucket, key).await.ok();
     }
-    s3.put("documents", documents[2], "oops".into()).await.ok();
+    s3.put("documents", documents[2], "Call the accountant.".into()).await.ok();
 
-    let guide = include_str!("../../docs/how-to/get-a-file-back.md").replace("--to 2h", &format!("--to {before}"));
-    for part in ["From history or versions", "From a backup"] {
-        page::run(&mut testbed, page::section(&guide, part));
-    }
+    let mut guide = Guide::open("how-to/get-a-file-back.md");
+    guide.substitute("--to 2h", &format!("--to {before}"));
+    guide.follow(&mut testbed, "From history or versions");
+    // The backup then has restore points on both sides of that time.
+    testbed.run_ok("one", "cairn backup status --wait");
+    guide.follow_block(&mut testbed, "From a backup", 1, Outcome::Refusal);
+    guide.follow_block(&mut testbed, "From a backup", 2, Outcome::Success);
     for key in documents {
         assert_eq!(s3.get("documents", key).await.ok(), vec![1; 20 << 10]);
     }
     assert_eq!(std::fs::read(testbed.path("one", "/srv/restored/photos/rome/forum.jpg")).unwrap(), photo);
-    server.stop();
-    page::run(&mut testbed, page::section(&guide, "From the drives of a stopped server"));
+    testbed.stop("one");
+    guide.follow(&mut testbed, "From the drives of a stopped server");
     assert_eq!(std::fs::read(testbed.path("one", "/srv/rescued/photos/cat.jpg")).unwrap(), photo);
 }

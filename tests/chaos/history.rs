@@ -9,11 +9,12 @@ use cairn_admin_api::endpoints::{self, Route};
 use cairn_admin_api::openapi;
 use cairn_harness::disks::{in_mount_namespace, leave_free, mount};
 use cairn_harness::server::{Launch, Server};
-use cairn_harness::{Response, S3, Testbed, page};
+use cairn_harness::{Guide, Response, S3, Testbed};
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
 use crate::CAIRN;
+use crate::recover::wait_for;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -44,36 +45,44 @@ async fn history_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
     let server = Launch::dev(CAIRN, &testbed.path("one", "/etc/cairn")).start();
-    let (s3, page) = (server.s3(), include_str!("../../docs/how-to/history.md"));
-    let mut run = |parts: &[&str]| parts.iter().for_each(|part| page::run(&mut testbed, page::section(page, part)));
+    let s3 = server.s3();
+    let mut guide = Guide::open("how-to/history.md");
+    let mut run = |headings: &[&str]| headings.iter().for_each(|heading| guide.follow(&mut testbed, heading));
     s3.make_bucket("photos").await.ok();
+    let photo = Bytes::from(vec![7; 850_000]);
     for key in ["cat.jpg", "dog.jpg"] {
-        s3.put("photos", key, vec![7; 1000].into()).await.ok();
+        s3.put("photos", key, photo.clone()).await.ok();
     }
     run(&["Enable history", "Take snapshots"]);
-    s3.put("photos", "cat.jpg", "encrypted".into()).await.ok();
+    wait_for("the first scheduled snapshot is taken", || {
+        cli(&server, "snapshot ls photos").as_array().unwrap().len() == 2
+    });
+    s3.put("photos", "cat.jpg", vec![8; 120_000].into()).await.ok();
     s3.delete("photos", "dog.jpg").await.ok();
-    s3.put("photos", "junk.tmp", "junk".into()).await.ok();
+    s3.put("photos", "passwords.txt", "correct horse".into()).await.ok();
     run(&["Read the past", "Rewind", "Fork a bucket"]);
     for key in ["cat.jpg", "dog.jpg"] {
         s3.delete("photos", key).await.ok();
     }
     delete_bucket(&s3, "photos").await;
-    run(&["Bring a deleted bucket back", "Space"]);
+    run(&["Bring a deleted bucket back", "Erase a secret from the history"]);
     for bucket in ["photos", "photos-test"] {
-        assert_eq!(s3.get(bucket, "cat.jpg").await.ok(), vec![7; 1000]);
+        assert!(s3.get(bucket, "cat.jpg").await.ok() == photo);
     }
 
     let (status, error) = call(&s3, endpoints::RESOLVE_MOMENT.route, json!({"bucket": "photos", "at": "i1"})).await;
     let oldest = format!("i{}", cli(&server, "bucket history photos")["oldest"]["index"]);
     assert!(status == 410 && error["message"].as_str().unwrap().contains(&oldest), "{error}");
+    cli(&server, "bucket history photos-test --window 0s");
+    let (text, _) = server.cli(&["bucket", "history", "photos-test", "--window", "7d"]);
+    assert!(text.contains("window 7d, guaranteed 7d"), "{text}");
     s3.make_bucket("plain").await.ok();
     testbed.assert_fails("one", "cairn snapshot add plain", &["cairn bucket history plain --window 7d"]);
     testbed.assert_fails("one", "cairn bucket diff photos 2999-01-01T00:00:00Z", &["future"]);
 
     // If a quota will refuse writes of a rewind, the plan must warn of it, and the exit code must report it.
     s3.delete("photos", "dog.jpg").await.ok();
-    cli(&server, "limit set --bucket photos --bytes 1500");
+    cli(&server, "limit set --bucket photos --bytes 1MiB");
     let (text, code) = testbed.run("one", "cairn bucket rewind photos --to monday --yes --wait");
     assert!(code == 3 && text.contains("a quota will refuse") && text.contains("1 refused"), "{text}");
 }
@@ -148,6 +157,60 @@ async fn restore_continues_across_pages_and_keeps_newer_objects() {
         assert_eq!(s3.get(bucket, "a/7").await.ok(), "newer");
         assert_eq!(s3.get(bucket, "a/99").await.ok(), "a/99");
         assert_eq!(cli(&server, &format!("bucket restore {bucket} --yes"))["restored"], 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_names_a_key_that_delete_markers_hide_and_restores_the_others() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let s3 = server.s3();
+    s3.make_bucket("notes").await.ok();
+    let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    s3.request("PUT", "/notes", "versioning=", &[], enabled.into()).await.ok();
+    cli(&server, "bucket history notes --window 1d");
+    let mut versions = Vec::new();
+    for key in ["buried", "covered"] {
+        let response = s3.exchange("PUT", &format!("/notes/{key}"), "", &[], key.into()).await.unwrap();
+        versions.push((key, response.headers()["x-amz-version-id"].to_str().unwrap().to_owned()));
+    }
+    cli(&server, "snapshot create notes before");
+    for ((key, version), markers) in versions.into_iter().zip([1010, 20]) {
+        s3.request("DELETE", &format!("/notes/{key}"), &format!("versionId={version}"), &[], Bytes::new()).await.ok();
+        for _ in 0..markers {
+            s3.delete("notes", key).await.ok();
+        }
+    }
+    let (text, code) = server.cli(&["bucket", "restore", "notes", "--yes"]);
+    assert!(code == 3 && text.contains(r#"left out, such as ["buried"]"#), "{text}");
+    assert_eq!(s3.get("notes", "covered").await.ok(), "covered");
+    cli(&server, "bucket restore notes --to before --yes");
+    assert_eq!(s3.get("notes", "buried").await.ok(), "buried");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_finds_the_last_object_of_a_key_whose_versions_were_purged() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let s3 = server.s3();
+    s3.make_bucket("notes").await.ok();
+    let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    s3.request("PUT", "/notes", "versioning=", &[], enabled.into()).await.ok();
+    cli(&server, "bucket history notes --window 1d");
+    let orders = [("newest-first", [2, 1, 0]), ("oldest-first", [0, 1, 2]), ("mixed", [2, 0, 1])];
+    for (key, order) in orders {
+        let (path, mut versions) = (format!("/notes/{key}"), Vec::new());
+        for text in ["first", "second", "third"] {
+            let response = s3.exchange("PUT", &path, "", &[], text.into()).await.unwrap();
+            versions.push(response.headers()["x-amz-version-id"].to_str().unwrap().to_owned());
+        }
+        for number in order {
+            s3.request("DELETE", &path, &format!("versionId={}", versions[number]), &[], Bytes::new()).await.ok();
+        }
+    }
+    cli(&server, "bucket restore notes --yes");
+    for (key, _) in orders {
+        assert_eq!(s3.get("notes", key).await.ok(), "third", "{key}");
     }
 }
 

@@ -6,12 +6,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use bytes::Bytes;
 use cairn_admin_api::api::console::LoginLink;
+use cairn_admin_api::format::timestamp;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{Clock, LogIndex, WallTime};
 use cairn_harness::s3::send_raw;
 use cairn_harness::server::Launch;
-use cairn_harness::{S3, Testbed, page, trail};
+use cairn_harness::{Guide, S3, Testbed, trail};
 use cairn_iam::session::{Session, SessionCipher, Subject};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::credentials::Credentials;
@@ -23,8 +24,6 @@ use serde_json::{Value, json};
 use crate::CAIRN;
 use crate::alerts::Receiver;
 use crate::recover::{FAST_BACKUPS, wait_for};
-
-const PAGE: &str = include_str!("../../docs/how-to/after-a-leak.md");
 
 /// The thief uses another node than the administrator.
 const ENDPOINT: &str = "http://10.0.0.2:9000";
@@ -128,6 +127,11 @@ async fn thief_is_found_and_locked_out() {
     let app = testbed.run_ok("one", "cairn user add app --bucket invoices --access read-write --json");
     let app = S3::new(&endpoint, key_of(app.parse().unwrap()));
     testbed.run_ok("one", "cairn backup enable /srv/backup --key-file /etc/cairn/backup.key");
+    let mut guide = Guide::open("how-to/after-a-leak.md");
+    // The setup above would be older than a day.
+    let before_leak = WallTime((SystemClock::start().wall().0 / 1000 + 1) * 1000);
+    wait_for("the next second has begun", || SystemClock::start().wall() > before_leak);
+    guide.substitute("--since 1d", &format!("--since {}", timestamp(before_leak)));
 
     // The thief adds a root key and an administrator, moves the backup, and acts with a temporary key.
     let second_root = S3::new(&endpoint, key_of(leaked.post_admin("keys/root", &json!({})).await));
@@ -159,8 +163,17 @@ async fn thief_is_found_and_locked_out() {
     }
 
     wait_for("the alerts arrive", || receiver.count("added root key") > 0 && receiver.count("s3://loot/cairn") > 0);
-    let (first_steps, last_step) = PAGE.split_once("\n## 5. ").unwrap();
-    page::run(&mut testbed, first_steps);
+    for user in ["", "support", "app"] {
+        let list = format!("cairn key ls {user}");
+        wait_for("the last use of each key is recorded", || {
+            !testbed.run_ok("one", &list).lines().any(|it| it.trim_end().ends_with('-'))
+        });
+    }
+    guide.substitute("https://s3.example.net", location.endpoint());
+    guide.substitute("203.0.113.9", "127.0.0.1");
+    for heading in ["2. Find the changes", "3. Undo them", "4. Replace the keys"] {
+        guide.follow(&mut testbed, heading);
+    }
     // The guide uses aws-cli for these three steps.
     let administrator = S3::new(&endpoint, root_key(&testbed));
     administrator.request("DELETE", "/invoices", "policy=", &[], Bytes::new()).await.ok();
@@ -185,7 +198,7 @@ async fn thief_is_found_and_locked_out() {
     let (forged_key, forged_cookie) = (forge_key(&endpoint, &secret), forge_login().await.unwrap());
     assert!(can_read(&forged_key).await && console.accepts(&forged_cookie).await);
 
-    page::run(&mut testbed, last_step);
+    guide.follow(&mut testbed, "5. Rotate");
     assert!(!can_read(&forged_key).await && !can_read(&forge_key(&endpoint, &secret)).await);
     assert!(!forged_key.put("invoices", "forged", "content".into()).await.is_success());
     assert!(!console.accepts(&forged_cookie).await && forge_login().await.is_none());

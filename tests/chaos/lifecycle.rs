@@ -5,32 +5,37 @@ use std::time::{Duration, Instant};
 
 use cairn_harness::s3::unsigned;
 use cairn_harness::trail::{self, assert_recorded};
-use cairn_harness::{Response, S3, Testbed, page};
+use cairn_harness::{Guide, Response, S3, Testbed};
 use cairn_node::config::credentials::Credentials;
 
 use crate::CAIRN;
+use crate::pages::{root_client, store_photos};
 
-const CLUSTER_PAGE: &str = include_str!("../../docs/how-to/cluster.md");
-
-/// Gives six machines the configuration that `docs/how-to/cluster.md` shows.
-fn install(testbed: &mut Testbed) {
-    let (_, block) = CLUSTER_PAGE.split_once("```toml\n").unwrap();
-    let (config, _) = block.split_once("```").unwrap();
-    testbed.install(&["one", "two", "three", "four", "five", "six"], config);
+/// Gives six machines the configuration that `docs/how-to/cluster.md` shows, and forms a cluster of the first three.
+fn form(testbed: &mut Testbed) -> Guide {
+    let mut guide = Guide::open("how-to/cluster.md");
+    testbed.install(&["one", "two", "three", "four", "five", "six"], guide.code("Form a cluster", "toml"));
+    guide.follow(testbed, "Form a cluster");
+    guide
 }
 
-#[test]
-fn cluster_page_matches_real_output() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
-    let pages = [
-        CLUSTER_PAGE,
-        include_str!("../../docs/how-to/cluster-operations.md"),
-        include_str!("../../docs/how-to/rate-limits.md"),
-    ];
     // The grace period is long enough for the commands to show an unreachable node before it is declared dead.
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(20);
-    install(&mut testbed);
-    page::run(&mut testbed, &pages.concat());
+    form(&mut testbed).follow(&mut testbed, "Add machines");
+    let mut guide = Guide::open("how-to/cluster-operations.md");
+    guide.follow(&mut testbed, "Stop a node");
+    guide.follow(&mut testbed, "Upgrade");
+    store_photos(&root_client(&testbed), 30).await;
+    testbed.kill("six");
+    guide.follow(&mut testbed, "When a machine fails");
+    testbed.stop("six");
+    for heading in ["Remove a failed machine", "Remove a healthy machine", "Assign zones", "Rotate the cluster secret"]
+    {
+        guide.follow(&mut testbed, heading);
+    }
     assert_recorded(&testbed.run_ok("one", trail::COMMAND_LINE), "POST nodes/remove", "removed node 10.0.0.6:7000");
 }
 
@@ -39,10 +44,8 @@ async fn lost_majority_is_recovered_from_its_disks() {
     let home = tempfile::tempdir().unwrap();
     // No node may be declared dead while its disks are being moved.
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
-    install(&mut testbed);
-    page::run(&mut testbed, page::section(CLUSTER_PAGE, "Form a cluster"));
-    let key = Credentials::read(&testbed.path("one", "/var/lib/cairn")).unwrap().unwrap();
-    let (s3, body) = (S3::new(&testbed.address("http://10.0.0.1:9000"), key), bytes::Bytes::from(vec![7; 3_000_000]));
+    form(&mut testbed);
+    let (s3, body) = (root_client(&testbed), bytes::Bytes::from(vec![7; 3_000_000]));
     s3.make_bucket("films").await.ok();
     s3.put("films", "title", body.clone()).await.ok();
     // Stop two nodes gracefully, so that the first knows at once that they are gone. Keep only their disks.
@@ -50,7 +53,7 @@ async fn lost_majority_is_recovered_from_its_disks() {
         testbed.stop(machine);
         std::fs::remove_dir_all(testbed.path(machine, "/var")).unwrap();
     }
-    page::run(&mut testbed, page::section(include_str!("../../docs/how-to/disaster-recovery.md"), "Move the disks"));
+    Guide::open("how-to/disaster-recovery.md").follow(&mut testbed, "Move the disks");
     let started = Instant::now();
     loop {
         // Retry until the first node finds the disks at their new address.

@@ -4,7 +4,7 @@
 mod nodes;
 mod redundancy;
 mod services;
-mod site;
+pub(crate) mod site;
 mod space;
 
 use std::path::Path;

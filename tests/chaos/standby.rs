@@ -5,28 +5,39 @@ use std::process::Command;
 
 use cairn_harness::clients::Clients;
 use cairn_harness::trail::{self, assert_recorded};
-use cairn_harness::{Testbed, page};
+use cairn_harness::{Guide, Response, S3, Testbed};
 
 use crate::CAIRN;
+use crate::pages::{root_client, root_key, store_photos};
+use crate::recover::wait_for;
 
-#[test]
-fn standby_page_matches_real_output() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standby_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
-    for (machine, number) in [("one", 1), ("two", 2)] {
-        testbed.configure(machine, &format!("/srv/a /srv/b /srv/c --peer-listen 10.0.0.{number}:7000"), None);
+    for (machine, host) in [("one", "10.0.0.1"), ("two", "10.0.0.2")] {
+        testbed.install_standalone(machine, host, 3);
         testbed.start(machine);
+        testbed.run_until_ok(machine, "cairn health");
     }
-    testbed.run_until_ok("one", "cairn bucket add photos");
-    // Type the token, as the guide says.
-    let guide = include_str!("../../docs/how-to/standby.md");
-    page::run(
-        &mut testbed,
-        &guide.replace(
-            "$ cairn standby follow -\nToken: cairn-standby-..",
-            "$ echo cairn-standby-.. | cairn standby follow -",
-        ),
+    store_photos(&root_client(&testbed), 2).await;
+    let mut guide = Guide::open("how-to/standby.md");
+    guide.follow(&mut testbed, "Set it up");
+    let standby = S3::new(&testbed.address("http://10.0.0.2:9000"), root_key(&testbed));
+    testbed.run_until_ok("two", "cairn bucket show photos");
+    let refused = standby.put("not-copied-yet", "key", "content".into()).await;
+    assert!(
+        matches!(&refused, Response::Received(_, body) if body.windows(10).any(|it| it == b"NotPrimary")),
+        "{refused:?}"
     );
+    guide.follow(&mut testbed, "Switch as planned");
+    testbed.kill("two");
+    wait_for("the standby is behind", || {
+        let status: serde_json::Value = testbed.run("one", "cairn standby status --json").0.parse().unwrap();
+        status["lag_seconds"].as_u64() >= Some(3)
+    });
+    guide.follow(&mut testbed, "Fail over");
+    guide.follow(&mut testbed, "Fail back");
     testbed.run_ok("two", "cairn bucket show photos");
     // Only the site key can do this at a standby.
     testbed.run_ok("two", "mkdir /srv/d && cairn drive add /srv/d");

@@ -619,6 +619,18 @@ fn adr_index_is_complete_and_has_no_gaps() {
     }
 }
 
+/// The tests of the guides fill in the output, as `tests/harness/src/guide.rs` describes. A reader should see a plan before agreeing to it.
+#[test]
+fn transcripts_have_all_output_and_confirm_nothing_in_advance() {
+    for path in files(".md").iter().filter(|path| relative(path).starts_with("docs/")) {
+        let page = fs::read_to_string(path).unwrap();
+        for transcript in page.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next()) {
+            let word = transcript.split_whitespace().find(|word| ["...", "--yes"].contains(word));
+            assert_eq!(word, None, "{}:\n{transcript}", relative(path));
+        }
+    }
+}
+
 #[test]
 fn every_documentation_page_is_in_the_book() {
     let summary = fs::read_to_string(root().join("docs/SUMMARY.md")).unwrap();

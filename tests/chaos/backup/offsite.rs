@@ -11,13 +11,11 @@ use cairn_harness::disks::{in_mount_namespace, mount};
 use cairn_harness::object_mix::ObjectMix;
 use cairn_harness::{S3, long};
 use futures::{StreamExt, stream};
-use site::{CLUSTER, DRILL, Location as _, LockedTarget, ONE_MACHINE, READER, Site, Target, WRITER, section, settings};
+use site::{CLUSTER, DRILL, Location as _, LockedTarget, ONE_MACHINE, READER, Site, Target, WRITER, settings};
 
 use super::{TIMEOUT, expect, wait_for};
 use crate::destroy;
 use crate::recover::body;
-
-const FILL: &str = "Fill the drives";
 
 /// With this memory limit, a pack holds 16 MiB and the memtable fills quickly.
 const SMALL_MEMORY: &str = "memory = \"512MiB\"";
@@ -53,24 +51,24 @@ async fn runbook_rehearses_beside_production_and_restores_the_lost_site() {
     production.back_up("--data");
 
     let mut drill = Site::empty(&target, READER, settings(DRILL));
-    let (begin, end) = section(DRILL).split_once("### End the drill").unwrap();
     let rehearsal = async {
-        drill.follow(begin);
+        drill.follow(DRILL);
         production.s3().put("mix", "later", body(1)).await.ok();
         drill.s3().put("mix", "rehearsed", body(2)).await.ok();
         mix.verify(&drill.s3()).await;
         expect(drill.run("recover finish --yes"), 1, "drill");
         production.catch_up();
-        drill.follow(end);
+        drill.follow("End the drill");
     };
     let requests = target.requests(READER, rehearsal).await;
     assert!(count_on_packs(&requests, "GET") > 0 && requests.iter().all(|it| it.starts_with("GET ")), "{requests:?}");
     drop(production);
 
     let mut site = Site::empty(&target, WRITER, settings(ONE_MACHINE));
-    site.follow(section(ONE_MACHINE));
+    site.follow(ONE_MACHINE);
     mix.verify(&site.s3()).await;
-    site.follow(section(FILL));
+    site.follow("Fill the drives");
+    site.wait_until_filled();
     target.minio.kill();
     mix.verify(&site.s3()).await;
     assert!(site.s3().get("mix", "later").await.ok() == body(1));
@@ -129,14 +127,15 @@ async fn unfinished_restore_makes_a_running_old_cluster_keep_its_files() {
     old.s3().put("photos", "cat", body(1)).await.ok();
     old.back_up("--data");
     let mut new = Site::empty(&target, WRITER, settings(ONE_MACHINE));
-    new.follow(section(ONE_MACHINE));
+    new.restore_and_start();
     let started = Instant::now();
     while old.status().backups[1].rival_index.is_none() {
         assert!(started.elapsed() < TIMEOUT, "the old cluster has not learned of the restore");
         old.s3().put("photos", "empty", Bytes::new()).await.ok();
     }
     drop(old);
-    new.follow(section(FILL));
+    new.finish_recovery();
+    new.wait_until_filled();
 }
 
 #[test]
@@ -146,17 +145,17 @@ fn interrupted_restore_is_repeated_or_completed() {
     let mut site = Site::empty(&target, WRITER, settings(ONE_MACHINE));
     let interrupt = |site: &mut Site, marked: &str| {
         expect(site.restore(""), 0, "Recovered");
-        site.testbed.run_ok("one", &format!("for n in {marked}; do touch /srv/disk-$n/cairn-restore; done"));
+        site.testbed.run_ok("one", &format!("for n in {marked}; do touch /srv/disk-$n/cairn/cairn-restore; done"));
     };
-    site.testbed.run_ok("one", "mkdir -p /srv/disk-2/drive.json.new/obstacle");
+    site.testbed.run_ok("one", "mkdir -p /srv/disk-2/cairn/drive.json.new/obstacle");
     expect(site.restore(""), 1, "cannot write");
-    site.testbed.run_ok("one", "rm -r /srv/disk-2/drive.json.new");
+    site.testbed.run_ok("one", "rm -r /srv/disk-2/cairn/drive.json.new");
     expect(site.testbed.run("one", "timeout 60 cairn server --config /etc/cairn/cairn.toml"), 1, "was interrupted");
     interrupt(&mut site, "1 2 3 4");
     expect(site.testbed.run("one", "timeout 60 cairn server --config /etc/cairn/cairn.toml"), 1, "was interrupted");
     interrupt(&mut site, "2 3 4");
     site.start();
-    assert!(!site.testbed.path("one", "/srv/disk-4/cairn-restore").exists());
+    assert!(!site.testbed.path("one", "/srv/disk-4/cairn/cairn-restore").exists());
 }
 
 #[tokio::test]
@@ -210,13 +209,12 @@ async fn cluster_is_restored_onto_one_machine_that_is_killed_during_the_fill() {
     drop(production);
 
     let mut site = Site::empty(&target, WRITER, settings(ONE_MACHINE));
-    site.follow(section(ONE_MACHINE));
+    site.restore_and_start();
     assert_eq!(site.status().standard, "2+2");
     verify(site.s3()).await;
     let total = site.status().data.bytes_in_backup;
     site.cairn("repair throttle --bytes-per-second 8MiB");
-    let (finish, check) = section(FILL).split_once("When it has ended").unwrap();
-    site.follow(finish);
+    site.finish_recovery();
     site.wait_until("the fill is under way", |status| status.data.bytes_in_backup < total * 9 / 10);
     site.testbed.kill("one");
     target.minio.kill();
@@ -225,7 +223,7 @@ async fn cluster_is_restored_onto_one_machine_that_is_killed_during_the_fill() {
     target.minio.restart();
     site.cairn("repair throttle --bytes-per-second none");
     verify(site.s3()).await;
-    site.follow(check);
+    site.wait_until_filled();
     target.minio.kill();
     verify(site.s3()).await;
 }
@@ -239,9 +237,10 @@ async fn runbook_restores_a_new_cluster_that_nodes_join() {
     drop(production);
 
     let mut site = Site::empty(&target, WRITER, settings(CLUSTER));
-    site.follow(section(CLUSTER));
+    site.follow(CLUSTER);
     mix.verify(&site.s3()).await;
-    site.follow(section(FILL));
+    site.finish_recovery();
+    site.wait_until_filled();
     target.minio.kill();
     site.testbed.kill("three");
     mix.verify(&site.s3()).await;
@@ -419,13 +418,13 @@ async fn loss_of_more_drives_than_the_parity_heals_from_the_backup() {
     let mix = ObjectMix::write(&site.s3()).await;
     site.back_up("--data");
     // Truncate the files first, because the server could still read deleted files that it has open.
-    site.testbed.run_ok("one", "truncate --no-create --size 0 /srv/disk-[123]/chunks/*");
+    site.testbed.run_ok("one", "truncate --no-create --size 0 /srv/disk-[123]/cairn/chunks/*");
     (1..=3).for_each(|number| destroy(site.testbed.path("one", &format!("/srv/disk-{number}"))));
     site.wait_until("the drives have failed", |status| status.drives.iter().filter(|it| it.has_failed()).count() == 3);
     mix.verify(&site.s3()).await;
     for number in 1..=3 {
         site.testbed.run_ok("one", &format!("mkdir /srv/new-{number}"));
-        site.cairn(&format!("drive replace /srv/disk-{number} /srv/new-{number}"));
+        site.cairn(&format!("drive replace /srv/disk-{number}/cairn /srv/new-{number}"));
     }
     site.wait_until("the data has healed", |status| status.fully_redundant);
     site.cairn("audit --physical");
@@ -474,7 +473,8 @@ async fn locked_backup_is_restored_as_of_before_an_attack() {
 
     let mut site = Site::empty(&target, READER, settings(ONE_MACHINE));
     assert_eq!(site.restore("").1, 1);
-    site.follow(&section("After an attack").replace("2026-03-01T14:30:00Z", &before));
+    site.runbook.substitute("--as-of 2027-01-08T19:47:00Z", &format!("--as-of {before}"));
+    site.follow("After an attack");
     drop(target);
     mix.verify(&site.s3()).await;
 }

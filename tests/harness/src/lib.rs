@@ -2,7 +2,7 @@
 //!
 //! - [`server`]: one server process on a free loopback port
 //! - [`cluster`]: a cluster started by `cairn dev --processes N`
-//! - `testbed`: named machines as the documentation uses them; [`page`]: runs a documentation page on them
+//! - `testbed`: named machines as the documentation uses them; [`guide`]: runs the commands of a guide on them
 //! - [`s3`]: an S3 client that never retries and distinguishes failures from unknown outcomes
 //! - [`clients`]: aws-cli and boto3
 //! - [`minio`]: a MinIO server
@@ -17,12 +17,12 @@
 pub mod clients;
 pub mod cluster;
 pub mod disks;
+pub mod guide;
 pub mod history;
 mod long;
 pub mod measure;
 pub mod minio;
 pub mod object_mix;
-pub mod page;
 pub mod s3;
 pub mod seed;
 pub mod server;
@@ -32,6 +32,7 @@ pub mod trail;
 pub mod webhook;
 
 pub use cluster::Cluster;
+pub use guide::Guide;
 pub use history::History;
 pub use long::{long, long_or_selected};
 pub use minio::Minio;

@@ -4,12 +4,13 @@
 //! ```text
 //! 10.0.0.2                127.x.y.2, where x and y are unique to the testbed
 //! /srv, /etc, /var/lib    HOME/two/srv and so on
+//! sudo                    is left out
 //! systemctl               starts and stops the machine's `cairn server`
 //! mount DEVICE /srv/disk-1    # disk-2 of three        moves that disk to this machine
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -42,6 +43,12 @@ const PACKAGE_CONFIG: &str = "/etc/cairn/cairn.toml";
 
 /// Its directory is also the state directory.
 const NODE_CONFIG: &str = "/etc/cairn/node.toml";
+
+/// The ends of the lines at which the program waits for a reply.
+pub(crate) const PROMPTS: [&str; 2] = ["[y/N] ", "Token: "];
+
+/// With this sequence, a progress bar removes itself from a terminal.
+const ERASE_LINE: &str = "\r\x1b[2K";
 
 /// A set of machines. Dropping it kills all of their nodes.
 #[derive(Debug)]
@@ -115,6 +122,15 @@ impl Testbed {
         }
     }
 
+    /// Sets up a standalone server as the package does, with a directory `/srv/disk-N/cairn` on each of its disks.
+    pub fn install_standalone(&mut self, machine: &str, host: &str, disks: usize) {
+        self.run_ok(machine, &format!("mkdir -p /etc/cairn $(seq -f /srv/disk-%g/cairn {disks})"));
+        let text = format!(
+            "drives = [\"/srv/disk-{{1..{disks}}}/cairn\"]\nstate = \"/var/lib/cairn\"\nlisten = \"{host}:9000\"\n"
+        );
+        std::fs::write(self.path(machine, PACKAGE_CONFIG), self.real(machine, &text)).expect("/etc is writable");
+    }
+
     fn has_package(&self, machine: &str) -> bool {
         self.path(machine, PACKAGE_CONFIG).exists()
     }
@@ -131,18 +147,56 @@ impl Testbed {
 
     /// Runs a shell command on a machine. Returns stdout and stderr combined, and the exit code.
     pub fn run(&mut self, machine: &str, command: &str) -> (String, i32) {
-        let home = self.home.join(machine);
-        std::fs::create_dir_all(home.join("srv")).expect("a machine's directory can be made");
-        if let Some(rest) = command.strip_prefix("systemctl ") {
-            self.service(machine, rest);
-            return (String::new(), 0);
-        }
-        if let Some(rest) = command.strip_prefix("mount ") {
-            self.move_disk(machine, rest);
+        if self.emulate(machine, command) {
             return (String::new(), 0);
         }
         let shell = self.start_shell(machine, command);
         self.finish_shell(shell)
+    }
+
+    /// Like [`Self::run`], in Bash on a terminal, which `script` of util-linux provides. Each of the [`PROMPTS`] gets the next reply,
+    /// or an empty one.
+    pub fn run_on_terminal(&mut self, machine: &str, command: &str, replies: &[String]) -> (String, i32) {
+        let command = command.trim_start_matches("sudo -u cairn ").trim_start_matches("sudo ");
+        if self.emulate(machine, command) {
+            return (String::new(), 0);
+        }
+        let line = format!("USER=$(id -u); {}", self.real_command(machine, command));
+        let mut script = self.command(machine, "script");
+        script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
+        // A command that opens a stopped node may log warnings, depending on how the node stopped.
+        script
+            .env("SHELL", "/bin/bash")
+            .env("TERM", "xterm")
+            .env("CAIRN_LOG", "error")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let mut script = script.spawn().expect("`script` of util-linux is installed");
+        let mut keyboard = script.stdin.take().expect("its input is piped");
+        let screen = BufReader::new(script.stdout.take().expect("its output is piped"));
+        let (mut printed, mut replies) = (Vec::new(), replies.iter());
+        for byte in screen.bytes() {
+            printed.push(byte.expect("the terminal can be read"));
+            if PROMPTS.iter().any(|prompt| printed.ends_with(prompt.as_bytes())) {
+                let reply = replies.next().map_or("", String::as_str);
+                writeln!(keyboard, "{reply}").expect("the terminal can be written");
+            }
+        }
+        let code = script.wait().expect("`script` can be waited for").code().unwrap_or(-1);
+        let printed = self.documented(&String::from_utf8_lossy(&printed));
+        let remaining = printed.lines().map(|line| line.rsplit(ERASE_LINE).next().unwrap_or(line).to_owned() + "\n");
+        (remaining.collect(), code)
+    }
+
+    /// Returns whether the command is one of those that the testbed performs itself.
+    fn emulate(&mut self, machine: &str, command: &str) -> bool {
+        std::fs::create_dir_all(self.path(machine, "/srv")).expect("a machine's directory can be made");
+        match command.split_once(' ') {
+            Some(("systemctl", arguments)) => self.service(machine, arguments),
+            Some(("mount", arguments)) => self.move_disk(machine, arguments),
+            _ => return false,
+        }
+        true
     }
 
     /// Like [`Self::run`] for each command, but concurrently. The commands cannot be `systemctl` or `mount`.
@@ -151,19 +205,26 @@ impl Testbed {
         shells.into_iter().map(|shell| self.finish_shell(shell)).collect()
     }
 
-    fn start_shell(&mut self, machine: &str, command: &str) -> Child {
-        let home = self.home.join(machine);
+    fn real_command(&self, machine: &str, command: &str) -> String {
         let config = if self.has_package(machine) { PACKAGE_CONFIG } else { NODE_CONFIG };
-        let line =
-            self.real(machine, &command.replace(&format!("--config {PACKAGE_CONFIG}"), &format!("--config {config}")));
+        self.real(machine, &command.replace(&format!("--config {PACKAGE_CONFIG}"), &format!("--config {config}")))
+    }
+
+    /// A program with the directory and the variables of a machine.
+    fn command(&self, machine: &str, program: &str) -> Command {
         let state = self.path(machine, if self.has_package(machine) { "/var/lib/cairn" } else { "/etc/cairn" });
         let programs = self.program.parent().expect("the program has a parent directory");
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
-        let mut shell = Command::new("sh");
-        shell.arg("-c").arg(format!("exec 2>&1; {line}")).env("PATH", path).env("CAIRN_DIR", state);
-        shell.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY").current_dir(&home);
-        shell.envs(self.env.clone()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        shell.spawn().expect("a shell starts")
+        let mut command = Command::new(program);
+        command.env("PATH", path).env("CAIRN_DIR", state).current_dir(self.home.join(machine));
+        command.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY").envs(self.env.clone());
+        command
+    }
+
+    fn start_shell(&self, machine: &str, command: &str) -> Child {
+        let mut shell = self.command(machine, "sh");
+        shell.arg("-c").arg(format!("exec 2>&1; {}", self.real_command(machine, command)));
+        shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("a shell starts")
     }
 
     fn finish_shell(&self, shell: Child) -> (String, i32) {

@@ -8,7 +8,7 @@ use cairn_admin_api::api::status::ClusterStatus;
 use cairn_harness::minio::Minio;
 use cairn_harness::object_mix::MASTER_KEYS;
 use cairn_harness::server::{Launch, Server};
-use cairn_harness::{S3, Testbed, page};
+use cairn_harness::{Guide, S3, Testbed};
 use cairn_node::config::credentials::Credentials;
 use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
@@ -29,17 +29,13 @@ pub const MACHINES: [&str; 3] = ["one", "two", "three"];
 pub const WRITER: &str = "writer";
 pub const READER: &str = "reader";
 
-pub fn section(heading: &str) -> &'static str {
-    page::section(RUNBOOK, heading)
-}
-
 /// The first code block in that language.
 fn block<'a>(page: &'a str, language: &str) -> &'a str {
     page.split_once(&format!("```{language}\n")).unwrap().1.split_once("```").unwrap().0
 }
 
 pub fn settings(heading: &str) -> &'static str {
-    block(section(heading), "toml")
+    block(RUNBOOK.split_once(&format!("## {heading}\n")).unwrap().1, "toml")
 }
 
 /// A server with the bucket `backups` and its users.
@@ -173,6 +169,7 @@ impl Drop for Trace {
 /// Dropping a site kills its nodes, and deletes their drives and state.
 pub struct Site {
     pub testbed: Testbed,
+    pub runbook: Guide,
     /// The value of the runbook's `$BACKUP`.
     location: String,
     state: String,
@@ -203,7 +200,10 @@ impl Site {
         }
         let location = block(RUNBOOK, "sh").split('"').nth(1).unwrap().replace('\n', "");
         let location = location.replace("https://s3.example.org", &target.endpoint());
-        Self { testbed, location, state: parsed["state"].as_str().unwrap().to_owned(), _home: home }
+        let mut runbook = Guide::open("how-to/site-is-lost.md");
+        runbook.substitute("$BACKUP", &location);
+        runbook.substitute("https://s3.example.org", &target.endpoint());
+        Self { testbed, runbook, location, state: parsed["state"].as_str().unwrap().to_owned(), _home: home }
     }
 
     /// A running server with 4+2, and any further settings.
@@ -242,9 +242,30 @@ impl Site {
             .run("one", &format!("cairn restore --config /etc/cairn/cairn.toml {} --yes {options}", self.location))
     }
 
-    /// Runs the commands in a part of the runbook.
-    pub fn follow(&mut self, text: &str) {
-        page::run(&mut self.testbed, &text.replace("$BACKUP", &self.location).replace("spare$", "one$"));
+    /// Runs the commands below a heading of the runbook.
+    pub fn follow(&mut self, heading: &str) {
+        self.runbook.follow(&mut self.testbed, heading);
+    }
+
+    /// Takes the steps of [`ONE_MACHINE`], for a backup whose output differs from that in the runbook.
+    pub fn restore_and_start(&mut self) {
+        let (text, code) = self.restore("");
+        assert_eq!(code, 0, "{text}");
+        self.start();
+        self.wait_until("data is only in the backup", |status| status.data.stripes_in_backup > 0);
+    }
+
+    /// Like [`Self::restore_and_start`], for the first steps of "Fill the drives".
+    pub fn finish_recovery(&mut self) {
+        self.cairn("recover status --wait");
+        self.cairn("recover finish --yes");
+    }
+
+    /// Like [`Self::restore_and_start`], for the last steps of "Fill the drives".
+    pub fn wait_until_filled(&mut self) {
+        self.wait_until("the drives are filled", |status| status.fully_redundant && status.data.stripes_in_backup == 0);
+        self.catch_up();
+        self.cairn("audit --physical");
     }
 
     pub fn run(&mut self, line: &str) -> (String, i32) {
