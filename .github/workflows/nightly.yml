@@ -30,12 +30,13 @@ jobs:
       - if: always()
         run: cat target/tmp/reports/{seeds.txt,simulation-coverage.md} >>"$GITHUB_STEP_SUMMARY"
 
-  day-in-the-life:
+  ordinary-month:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
       image: rust:1.100-bookworm
-      options: --init
+      # The test mounts small filesystems.
+      options: --init --privileged
     env:
       # Release 0.3.0.
       EARLIER_COMMIT: 1ca4b0d3
@@ -64,9 +65,9 @@ jobs:
           done
       - run: |
           export PATH="$PATH:/tmp/conda/bin"
-          /tmp/venv/bin/python tests/durability/day_in_the_life.py target/release/cairn /tmp/earlier/target/release/cairn
+          unshare --mount /tmp/venv/bin/python tests/durability/ordinary_month.py target/release/cairn /tmp/earlier/target/release/cairn
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
           name: logs
-          path: /tmp/cairn-day-*/**/*.log
+          path: /tmp/cairn-month-*/**/*.log

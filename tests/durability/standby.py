@@ -37,8 +37,6 @@ def read(site, version):
 
 def switch(sites):
     sites[0].client().create_bucket(Bucket="records", ObjectLockEnabledForBucket=True)
-    # Until the bucket has arrived, the standby responds with NoSuchBucket.
-    sites[1].wait_for_standby()
     done, written = threading.Event(), []
 
     def write(number):

@@ -1,4 +1,5 @@
 """Fills a standalone server and a cluster with the previous release, upgrades them, rolls back, upgrades again, finalizes and restores.
+It does the same with a cluster and its standby, which then switch roles.
 
 The cluster is under load behind HAProxy, and its clients never retry. After a failure, the directory with the logs is kept.
 """
@@ -18,9 +19,10 @@ import threading
 from pathlib import Path
 
 from features import Features
-from nodes import ROOT_KEY, TIMEOUT_SECONDS, Endpoint, Node, configure_cluster, report, start, wait_until
-from writers import KINDS, Load
+from nodes import ROOT_KEY, TIMEOUT_SECONDS, Endpoint, Node, configure_cluster, report, run, start, wait_until
+from writers import KINDS, Load, Multipart
 
+LAYOUTS = ["standalone", "cluster", "pair"]
 HAPROXY_EXAMPLE = Path(__file__).resolve().parents[2] / "deploy/compose/cluster/haproxy.cfg"
 
 
@@ -258,13 +260,64 @@ def exercise(site, earlier, current):
     site.check()
 
 
+def exercise_pair(primary, standby, earlier, current):
+    """Follows docs/how-to/upgrade.md for a cluster with a standby. Each site also runs beside the other's earlier release."""
+    standby.master_keys = primary.master_keys
+    primary.cluster(earlier)
+    standby.standalone(earlier)
+    primary.wait_redundant()
+    token = primary.gateways[0].standby(f"allow {standby.front.url} --own-url {primary.front.url}")["token"]
+    standby.front.standby(f"follow {token}")
+    # Unfinished uploads are not copied.
+    writers = [writer for writer in primary.new_writers() if not isinstance(writer, Multipart)]
+
+    def check(follower):
+        follower.wait_for_standby()
+        for writer in writers:
+            writer.check(follower)
+        for node in primary.nodes + standby.nodes:
+            assert "panicked" not in node.log.read_text(), node.log
+
+    for stage, program, sites in (
+        ("upgrading", current, [standby, primary]),
+        ("rolling back", earlier, [standby, primary]),
+        ("upgrading again, the primary first", current, [primary, standby]),
+    ):
+        report(stage)
+        for site in sites:
+            for node in site.nodes:
+                with primary.load(writers):
+                    site.restart(node, program)
+            check(standby.front)
+    report("finalizing")
+    for node in standby.front, primary.gateways[0]:
+        with primary.load(writers):
+            # With `--dir`, the command uses the site key.
+            run(node.program, "upgrade", "finalize", "--yes", "--dir", node.state, env={})
+        check(standby.front)
+    report("switching the sites")
+    wait_until("the standby is promoted", lambda: try_promote(standby.front))
+    for writer in writers:
+        writer.endpoint, writer.s3 = standby.front, standby.front.client()
+    standby.write(writers)
+    check(primary.gateways[0])
+    for node in standby.front, primary.gateways[0]:
+        assert not node.standby("status")["unsent"]
+        run(node.program, "audit", "--physical", "--dir", node.state, env={})
+
+
+def try_promote(node):
+    """A switch is refused until the standby has checked its drives after its start."""
+    return run(node.program, "standby", "promote", "--dir", node.state, env={}, codes=(0, 1)).returncode == 0
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("earlier", type=os.path.abspath, help="the program of the earlier release")
     parser.add_argument("current", type=os.path.abspath, nargs="?", default="target/debug/cairn")
-    parser.add_argument("--only", nargs=1, choices=["standalone", "cluster"], default=["standalone", "cluster"])
+    parser.add_argument("--only", nargs=1, choices=LAYOUTS, default=LAYOUTS)
     options = parser.parse_args()
-    if "cluster" in options.only and not shutil.which("haproxy"):
+    if options.only != ["standalone"] and not shutil.which("haproxy"):
         parser.error("the cluster needs haproxy")
     seed = int(os.environ.get("CAIRN_SEED", random.getrandbits(32)))
     for layout in options.only:
@@ -272,8 +325,12 @@ def main():
         report(f"{layout} in {home}, CAIRN_SEED={seed}")
         random.seed(seed)
         with Site(home) as site:
-            getattr(site, layout)(options.earlier)
-            exercise(site, options.earlier, options.current)
+            if layout == "pair":
+                (home / "standby").mkdir()
+                exercise_pair(site, site.enter_context(Site(home / "standby")), options.earlier, options.current)
+            else:
+                getattr(site, layout)(options.earlier)
+                exercise(site, options.earlier, options.current)
         shutil.rmtree(home)
     report("all checks passed")
 
