@@ -1,7 +1,7 @@
 # The container image. Build it in the root of the repository; see docs/how-to/containers.md.
 #
-#   docker build -f deploy/Dockerfile -t cairn:0.3.0 .
-#   docker build -f deploy/Dockerfile --target shell -t cairn:0.3.0-shell .
+#   docker build -f deploy/Dockerfile -t cairn:0.4.0 .
+#   docker build -f deploy/Dockerfile --target shell -t cairn:0.4.0-shell .
 #
 # The checks in tests/deploy read this file and carry out every instruction after `cargo build`.
 # The release workflow replaces the stage `build` with a directory, so that the image has the program that it has tested.

@@ -127,7 +127,7 @@ fn releases() -> impl Iterator<Item = (tempfile::TempDir, Expected)> {
     let has_own_test = |path: &PathBuf| path.ends_with(REFUSED_ARCHIVE) || path.ends_with(FINALIZED_ARCHIVE);
     let is_served = |path: &PathBuf| path.extension().is_some_and(|it| it == "xz") && !has_own_test(path);
     let archives: Vec<_> = files.filter(is_served).collect();
-    for name in ["0.1.0-upgraded.tar.xz", "0.2.0-upgraded.tar.xz", "0.3.0.tar.xz"] {
+    for name in ["0.1.0-upgraded.tar.xz", "0.2.0-upgraded.tar.xz", "0.3.0.tar.xz", "0.4.0.tar.xz"] {
         assert!(archives.iter().any(|path| path.ends_with(name)), "{name} is missing");
     }
     archives.into_iter().filter(|_| has_xz()).map(|archive| unpack(&archive))

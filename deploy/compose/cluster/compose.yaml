@@ -2,7 +2,7 @@
 name: cairn-cluster
 
 x-node: &node
-  image: cairn:0.3.0
+  image: cairn:0.4.0
   # The image is not published, so a registry could only return another project's image of this name.
   pull_policy: never
   command: ["server", "--peers", "cairn-{1..4}:7000", "/data/disk-{1..3}"]

@@ -3,7 +3,7 @@ name: cairn
 
 services:
   cairn:
-    image: cairn:0.3.0
+    image: cairn:0.4.0
     build:
       context: ../../..
       dockerfile: deploy/Dockerfile

@@ -15,9 +15,9 @@ use crate::rows::trail::Note;
 pub const STATE_MACHINE_VERSION: u8 = RELEASE_0_4_VERSION;
 /// The oldest state machine version that this release can apply: that of the previous release (ADR 0140).
 pub const STATE_MACHINE_VERSION_MIN: u8 = RELEASE_0_3_VERSION;
-/// The state machine version that enables the features of release 0.4.0. Its behavior may change until that release is published.
+/// The state machine version of release 0.4.0. It is frozen: a change of behavior or format needs a new version.
 pub const RELEASE_0_4_VERSION: u8 = 13;
-/// The state machine version of release 0.3.0. It is frozen: a change of behavior or format needs a new version.
+/// The state machine version of release 0.3.0.
 pub const RELEASE_0_3_VERSION: u8 = 12;
 
 /// Large enough for a DeleteObjects request plus the stripe operations around it.

@@ -5,6 +5,7 @@
 
 mod version_11;
 mod version_12;
+mod version_13;
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -249,6 +250,7 @@ async fn write_server(home: &Path) -> Expected {
     writer.history().await;
     writer.identities_and_configurations().await;
     writer.version_12().await;
+    writer.version_13().await;
     cli(&server, "backup status --wait").await;
     // Disable the backup, so that a server started from the archive does not write to the backup's directory.
     cli(&server, "backup disable --yes").await;
