@@ -245,6 +245,8 @@ class Month(contextlib.ExitStack):
         site.cli(discard)
         wait_until("the history is gone", lambda: not self.history_bytes("nightly"))
         site.cli(protect)
+        # A site with an excluded bucket cannot be paired.
+        site.cli("backup include nightly")
         wait_until("uploads are accepted", lambda: store() is None)
         self.let_applications_work()
         # The status also offers this, and the applications need the space for the rest of the month.

@@ -164,16 +164,12 @@ class Configuration(Writer):
 
 
 class Users(Writer):
-    def __init__(self, endpoint, prefix):
-        super().__init__(endpoint, prefix)
-        self.iam = endpoint.client("iam")
-
     def step(self):
-        name = f"{self.bucket}-{self.steps % 5}"
+        iam, name = self.endpoint.client("iam"), f"{self.bucket}-{self.steps % 5}"
         if name in self.acknowledged:
-            self.change({name: None}, self.iam.delete_user, UserName=name)
+            self.change({name: None}, iam.delete_user, UserName=name)
         else:
-            self.change({name: True}, self.iam.create_user, UserName=name)
+            self.change({name: True}, iam.create_user, UserName=name)
 
     def observe(self, endpoint):
         users = endpoint.client("iam").list_users()["Users"]
