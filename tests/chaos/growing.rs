@@ -516,6 +516,10 @@ fn full_survivor_is_mirrored_again_after_the_printed_remedy() {
         server.s3().make_bucket(BUCKET).await.ok();
         destroy(&disks[1]);
         status_when(&server, |status| status["verdict"].to_string().contains("NEW DATA HAS NO REDUNDANCY")).await;
+        // The status says so at once. The server then starts again on the remaining disk.
+        let is_lost = |drive: &Value| drive["state"] == "lost";
+        status_when(&server, |status| status["drives"].as_array().is_some_and(|it| it.iter().any(is_lost))).await;
+        until_node("the server writes again", async || server.s3().put(BUCKET, "0", body(0)).await.is_success()).await;
         let mut end = 0;
         while put(&server.s3(), end).await {
             end += 1;
