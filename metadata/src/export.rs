@@ -61,7 +61,7 @@ impl Entries {
     }
 }
 
-/// Whether a backup needs a stored entry. So it does if the entry cannot be decoded.
+/// Whether a backup needs a stored entry. An entry that cannot be decoded counts as needed.
 fn is_change(frame: &[u8]) -> bool {
     match decode_entry(frame) {
         Ok((_, StoredEntry::Batch(bytes))) => Batch::decode(bytes).map_or(true, |batch| batch.needs_backup()),

@@ -304,7 +304,9 @@ impl Decision {
         if spec.requirement.action == requirements::PUT.action {
             decision.authorize_new_object(&request_context)?;
         }
-        if let (true, Some(object_ref)) = (request_context.operation == "DeleteObject", decision.target.object_ref()) {
+        if request_context.operation == "DeleteObject"
+            && let Some(object_ref) = decision.target.object_ref()
+        {
             decision.authorize_delete_marker(object_ref, &request_context)?;
         }
         refuse_outdated_replication(&request_context)?;

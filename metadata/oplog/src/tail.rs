@@ -42,31 +42,32 @@ pub fn search_tail(
     let mut names: Vec<_> = scan.groups.iter().map(|group| group.name).chain(scan.unread.iter().copied()).collect();
     names.sort_by_key(|name| std::cmp::Reverse(name.number));
     let mut is_intact = !scan.incomplete;
-    let mut has_reached_index = false;
-    let mut has_index = false;
+    // The entries that have been read so far lie in `seen_start..seen_end`.
+    let (mut seen_start, mut seen_end) = (u64::MAX, 0);
     for name in names {
         let Ok(group) = log.read_group(name) else {
             is_intact = false;
             continue;
         };
-        let mut has_passed_index = false;
         for (ordinal, record) in group.head.records.iter().enumerate() {
             let LogRecord::Append { first_index, entries } = record.join(&group.body_of(ordinal)) else { continue };
             if (first_index..).zip(&entries).any(|(at, entry)| at > index && is_wanted(entry)) {
                 return Tail::Found;
             }
-            has_reached_index |= first_index + entries.len() as u64 > index;
-            has_passed_index |= first_index <= index + 1;
+            seen_start = seen_start.min(first_index);
+            seen_end = seen_end.max(first_index + entries.len() as u64);
         }
-        if has_passed_index {
+        // Older groups have no entry after the index, so it does not matter if they are damaged.
+        if seen_start <= index + 1 {
             is_intact &= scan.damaged.iter().all(|damaged| damaged.number < name.number);
-            has_index = has_reached_index;
             break;
         }
     }
-    match (is_intact, has_index) {
-        (false, _) => Tail::Unreadable,
-        (true, true) => Tail::NotFound,
-        (true, false) => Tail::Absent,
+    if !is_intact {
+        Tail::Unreadable
+    } else if seen_start <= index + 1 && index < seen_end {
+        Tail::NotFound
+    } else {
+        Tail::Absent
     }
 }

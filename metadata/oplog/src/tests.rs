@@ -9,4 +9,5 @@ mod real_disks;
 mod reconfiguration;
 mod recovery;
 mod running;
+mod tail;
 mod witness;

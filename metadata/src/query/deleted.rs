@@ -71,40 +71,17 @@ pub fn deleted_objects<S: RowSource + ?Sized>(
         let (_, key, _) = PastRow::parse_key(first)?;
         let exists = ObjectRow::get(rows, &(bucket, key.clone()))?.is_some_and(|row| row.object().is_some());
         let key_prefix = PastRow::key_prefix(bucket, &key);
-        let mut examined = 0;
-        let mut found: Option<(VersionId, DeletedEntry)> = None;
-        while !exists && let Some((at, value)) = cursor.peek()?.filter(|(at, _)| at.starts_with(&key_prefix)) {
-            let Some(index) = last_readable(PastRow::decode(at, value)?.until.index) else { break };
-            if examined == ROWS_PER_KEY_MAX {
-                page.unsearched.push(key.clone());
-                found = None;
-                break;
+        if !exists {
+            let (last, examined) = last_object(rows, &mut cursor, present, &key, last_readable)?;
+            match last {
+                LastObject::Found(entry) => page.entries.push(entry),
+                LastObject::Unsearched => page.unsearched.push(key.clone()),
+                LastObject::None => {}
             }
-            if let Some((row, until)) = PastRows(rows, AsOf { index, ..present }).newest(&key)?
-                && let (Some((attributes, _)), Some(until)) = (row.object(), until)
-            {
-                let deleted = ChangeRow::get(rows, &(bucket, until))?.map(|change| change.time.displayed());
-                match &found {
-                    Some((version, _)) if *version == row.version => {}
-                    // A tool that purges a key deletes its versions one by one, so that ever older ones become current. The key's
-                    // last object is the one that was current before that began.
-                    Some((version, later)) if *version > row.version || !is_same_purge(deleted, later.deleted) => break,
-                    _ => {
-                        let entry = DeletedEntry { key: key.clone(), size: attributes.size, index, deleted };
-                        found = Some((row.version, entry));
-                    }
-                }
-                // This version is only hidden by a delete marker, so the key was not purged.
-                if OlderVersionRow::get(rows, &(bucket, key.clone(), row.version))?.is_some() {
-                    break;
-                }
-            }
-            cursor.advance()?;
-            examined += 1;
+            lookups += examined;
         }
-        page.entries.extend(found.map(|(_, entry)| entry));
         cursor.seek(prefix_end(&key_prefix).as_deref());
-        lookups += 1 + examined;
+        lookups += 1;
         if page.entries.len() >= limit || lookups >= LOOKUPS_MAX {
             page.next = cursor.peek()?.map(|_| key);
             break;
@@ -113,7 +90,58 @@ pub fn deleted_objects<S: RowSource + ?Sized>(
     Ok(page)
 }
 
-/// If not, the earlier removal was deliberate, for example to return to the version before it.
+enum LastObject {
+    Found(DeletedEntry),
+    /// The readable history of the key has no object.
+    None,
+    /// The key has more than [`ROWS_PER_KEY_MAX`] past rows to examine.
+    Unsearched,
+}
+
+/// Finds the last object of a deleted key, and counts the rows that it examines. `cursor` must be at the key's newest past row.
+fn last_object<S: RowSource + ?Sized>(
+    rows: &S,
+    cursor: &mut Cursor<'_, S>,
+    present: AsOf,
+    key: &ObjectKey,
+    last_readable: impl Fn(LogIndex) -> Option<LogIndex>,
+) -> Result<(LastObject, usize), RowError> {
+    let bucket = present.bucket;
+    let key_prefix = PastRow::key_prefix(bucket, key);
+    let mut examined = 0;
+    let mut found: Option<(VersionId, DeletedEntry)> = None;
+    while let Some((at, value)) = cursor.peek()?.filter(|(at, _)| at.starts_with(&key_prefix)) {
+        let Some(index) = last_readable(PastRow::decode(at, value)?.until.index) else { break };
+        if examined == ROWS_PER_KEY_MAX {
+            return Ok((LastObject::Unsearched, examined));
+        }
+        if let Some((row, until)) = PastRows(rows, AsOf { index, ..present }).newest(key)?
+            && let (Some((attributes, _)), Some(until)) = (row.object(), until)
+        {
+            let deleted = ChangeRow::get(rows, &(bucket, until))?.map(|change| change.time.displayed());
+            match &found {
+                Some((version, _)) if *version == row.version => {}
+                // A tool that purges a key deletes its versions one by one, so that ever older ones become current. The key's
+                // last object is the one that was current before that began.
+                Some((version, later)) if *version > row.version || !is_same_purge(deleted, later.deleted) => break,
+                _ => {
+                    let entry = DeletedEntry { key: key.clone(), size: attributes.size, index, deleted };
+                    found = Some((row.version, entry));
+                }
+            }
+            // This version is only hidden by a delete marker, so the key was not purged.
+            if OlderVersionRow::get(rows, &(bucket, key.clone(), row.version))?.is_some() {
+                break;
+            }
+        }
+        cursor.advance()?;
+        examined += 1;
+    }
+    Ok((found.map_or(LastObject::None, |(_, entry)| LastObject::Found(entry)), examined))
+}
+
+/// Whether two versions were removed by one purge. If not, the earlier removal was deliberate, for example to return to the
+/// version before it.
 fn is_same_purge(earlier: Option<WallTime>, later: Option<WallTime>) -> bool {
     earlier.zip(later).is_some_and(|(earlier, later)| later.0.abs_diff(earlier.0) <= PURGE_DURATION_MAX_MS)
 }
