@@ -156,9 +156,12 @@ async fn small_objects_survive_kill_9_during_packing() {
     server.wait_until_redundant(TIMEOUT);
 }
 
+/// The first index that a node retains, or `None` if it has purged nothing. The changes that the command prints do not show this,
+/// because they include older ones from the audit trail.
 fn first_log_index(cluster: &Cluster, node: &Node) -> Option<u64> {
-    let (lines, _) = cluster.cli_on(node, &["log", "tail", "--all", "--from", "0", "--json"]);
-    lines.lines().find_map(|line| serde_json::from_str::<Value>(line).ok()?["index"].as_u64())
+    let (text, _) = cluster.cli_on(node, &["log", "tail", "--from", "1"]);
+    let (_, rest) = text.split_once("the log starts at index ")?;
+    rest.split_once(';')?.0.parse().ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
