@@ -155,8 +155,14 @@ pub(super) async fn get(call: Call) -> Result<Value> {
 /// The owner's name and its service accounts: all its keys but the one named after the owner, which is the user's login.
 fn of_owner(access: &mut Access<'_>, owner: KeyOwner<'_>) -> Attempt<(String, Value)> {
     let (owner, keys) = access.list_keys(owner)?;
-    let keys = keys.iter().filter(|(id, _)| *id != owner.name).map(|(id, key)| describe(&owner, id, key)).collect();
-    Ok((owner.row.entity.name, keys))
+    let mut listed = Vec::new();
+    for (id, key) in keys.iter().filter(|(id, _)| *id != owner.name) {
+        let mut description = describe(&owner, id, key);
+        // In a list, MinIO gives every key an expiry time. Some releases of `mc` crash without one.
+        description["expiration"] = timestamp(key.expires.unwrap_or(NEVER)).into();
+        listed.push(description);
+    }
+    Ok((owner.row.entity.name, listed.into()))
 }
 
 pub(super) async fn list(call: Call) -> Result<Value> {
