@@ -172,7 +172,7 @@ async fn kafka_receives_the_events_of_a_bucket_in_one_partition() {
     let mut maven = Command::new("mvn");
     maven.args(["-q", "-B", "-f", "tests/events/notify/kafka.pom.xml", "dependency:copy-dependencies"]);
     if !maven.arg(format!("-DoutputDirectory={}", libraries.display())).status().is_ok_and(|it| it.success()) {
-        return skip("Kafka cannot be installed; it needs Maven and Java 17");
+        return skip("Kafka cannot be installed; it needs Maven and Java 25");
     }
     let ((home, _server, s3), address, controller) = (start(), private_address(), private_address());
     let settings = format!(

@@ -137,7 +137,10 @@ def spark_session():
 
     settings = {
         "spark.driver.extraClassPath": str(Path(os.environ["ICEBERG_JARS"]) / "*"),
-        "spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
+        # On Java 25, Iceberg's reader of Parquet files fails without the last option, as docs/how-to/tables.md says.
+        "spark.driver.extraJavaOptions": (
+            "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dorg.apache.iceberg.shaded.io.netty.noUnsafe=false"
+        ),
         "spark.driver.host": "127.0.0.1",
         "spark.sql.extensions": "org.apache.iceberg.spark.extensions.IcebergSparkSessionExtensions",
         "spark.sql.shuffle.partitions": "1",

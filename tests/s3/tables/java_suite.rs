@@ -22,7 +22,7 @@ fn catalog_tests_of_iceberg_pass() {
     maven.args(["-q", "-B", "-f", &format!("{SOURCES}/java_suite/pom.xml"), "dependency:copy-dependencies"]);
     maven.args([format!("-Diceberg={ICEBERG_VERSION}"), format!("-DoutputDirectory={}", libraries.display())]);
     if !maven.status().is_ok_and(|status| status.success()) {
-        return skip("Iceberg's catalog tests cannot be installed; they need Maven and Java 17");
+        return skip("Iceberg's catalog tests cannot be installed; they need Maven and Java 25");
     }
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
