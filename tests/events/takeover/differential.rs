@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_harness::{S3, Seed};
+use cairn_harness::{S3, Seed, Server};
 use cairn_s3_client::xml::Element;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
+use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::content::{LARGE, MULTIPART, SMALL, SSE_S3, upload};
@@ -62,6 +63,18 @@ async fn operate(s3: &S3, bucket: &str, random: &mut StdRng) -> Option<hyper::Re
     }
 }
 
+/// A kill can leave a version that MinIO lists, although its data is gone. The migration must then name the key, and not finish.
+fn assert_only_unserved_keys_failed(server: &Server, bucket: &str, expected: &Snapshot) {
+    let (text, _) = server.cli(&["migrate", "report", bucket, "--json"]);
+    let report: Value = serde_json::from_str(&text).unwrap();
+    let findings = report["findings"].as_array().unwrap();
+    assert!(!findings.is_empty(), "{text}");
+    for finding in findings {
+        let key = finding["key"].as_str().unwrap();
+        assert!(expected.has_unserved_version(bucket, key), "MinIO served this key: {finding}");
+    }
+}
+
 #[tokio::test]
 async fn cairn_serves_what_minio_serves_after_random_operations_and_kills() {
     let mut random = Seed::take("takeover").generator();
@@ -102,7 +115,14 @@ async fn cairn_serves_what_minio_serves_after_random_operations_and_kills() {
     expected.assert_current(&server, "before the copy").await;
     stop(server);
     let server = site.cairn(COPYING).start();
-    migrations(&server, is_finished).await;
+    let all = migrations(&server, |it| is_finished(it) || it["state"] == "verified").await;
+    let unfinished = Vec::from_iter(all.iter().filter(|it| !is_finished(it)).map(|it| it["bucket"].as_str().unwrap()));
+    for bucket in &unfinished {
+        assert_only_unserved_keys_failed(&server, bucket, &expected);
+    }
+    if !unfinished.is_empty() {
+        return expected.assert_current(&server, "after the copy").await;
+    }
     assert!(prune(&server).await.len() <= KILLS * BUCKETS.len(), "only interrupted operations leave files");
     expected.assert_all(&server, "after pruning").await;
 }

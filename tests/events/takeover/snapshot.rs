@@ -51,6 +51,14 @@ impl Snapshot {
         }
     }
 
+    /// Whether the request for one of the key's listed versions failed.
+    pub fn has_unserved_version(&self, bucket: &str, key: &str) -> bool {
+        let start = format!("GET /{bucket}/{key}?versionId=");
+        let mut statuses =
+            self.objects.iter().filter(|(name, _)| name.starts_with(&start) && name.ends_with(" status"));
+        statuses.any(|(_, status)| status != "200 OK")
+    }
+
     fn assert_reads(&self, mut expected: Facts, mut found: Facts, when: &str) {
         for facts in [&mut expected, &mut found] {
             facts.retain(|request, _| !self.exempt.iter().any(|path| request.contains(path)));
