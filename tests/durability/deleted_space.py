@@ -23,8 +23,8 @@ def body(key):
     return key.encode() + BODY
 
 
-def fill(node, numbers):
-    """Returns the keys that four clients have stored before they were refused."""
+def fill(node, numbers, refusals=(507,)):
+    """Returns the keys that four clients have stored before they were refused with one of these statuses."""
 
     def write(_):
         keys = []
@@ -34,7 +34,7 @@ def fill(node, numbers):
             except ConnectionClosedError:
                 return keys
             except ClientError as error:
-                assert error.response["ResponseMetadata"]["HTTPStatusCode"] == 507, error
+                assert error.response["ResponseMetadata"]["HTTPStatusCode"] in refusals, error
                 return keys
             keys.append(key)
 
@@ -88,7 +88,8 @@ def check(program, kind, variant):
         def fits():
             key = random.choice(kept)
             assert node.client().get_object(Bucket="space", Key=key)["Body"].read() == body(key)
-            again.extend(fill(node, numbers))
+            # A write gets 503 while deleted data is about to be freed.
+            again.extend(fill(node, numbers, refusals=(503, 507)))
             return len(again) >= 0.9 * len(deleted) > 50
 
         try:
