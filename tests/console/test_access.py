@@ -314,7 +314,7 @@ def test_root_of_a_tenant_manages_only_its_account(server, new_tab):
     account = server.cairn("account", "add", "research")
     key = account["access_key"], account["secret_key"]
     tab = new_tab().log_in(key)
-    expect(tab.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(["Buckets", "Access", "Activity", "My keys"])
+    expect(tab.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(["Buckets", "Access", "My keys", "Activity"])
     create(tab, "user", "ingest", {"Create an access key": False})
     assert [user["UserName"] for user in server.client("iam", key).list_users()["Users"]] == ["ingest"]
     tab.open("access")

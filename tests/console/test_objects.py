@@ -468,7 +468,9 @@ if LONG:
         server.s3.put_object(**target, Body=b"small")
         tab.open("object", bucket="huge", key="huge")
         tab.open_dialog("Restore")
-        tab.submit("Restore", "Restored the version")
+        tab.button("Restore").click()
+        # This copies 5 GiB, which takes several minutes on a busy machine.
+        expect(tab.locator("#messages")).to_contain_text("Restored the version", timeout=900_000)
         head = server.s3.head_object(**target)
         assert (head["ContentLength"], head["ContentType"], head["Metadata"]) == (81 << 26, "a/b", {"c": "d"})
         assert server.s3.get_object_tagging(**target)["TagSet"] == [{"Key": "e", "Value": "f g"}]
