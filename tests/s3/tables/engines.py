@@ -135,12 +135,12 @@ class DuckDB(SqlEngine):
 def spark_session():
     from pyspark.sql import SparkSession
 
+    # Spark 4.1 runs only on Java 17 and 21, and Iceberg has no runtime for a later Spark.
+    if java_home := os.environ.get("CAIRN_SPARK_JAVA_HOME"):
+        os.environ["JAVA_HOME"] = java_home
     settings = {
         "spark.driver.extraClassPath": str(Path(os.environ["ICEBERG_JARS"]) / "*"),
-        # On Java 25, Iceberg's reader of Parquet files fails without the last option, as docs/how-to/tables.md says.
-        "spark.driver.extraJavaOptions": (
-            "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dorg.apache.iceberg.shaded.io.netty.noUnsafe=false"
-        ),
+        "spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
         "spark.driver.host": "127.0.0.1",
         "spark.sql.extensions": "org.apache.iceberg.spark.extensions.IcebergSparkSessionExtensions",
         "spark.sql.shuffle.partitions": "1",
