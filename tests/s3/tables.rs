@@ -41,7 +41,7 @@ fn spark_libraries() -> Option<PathBuf> {
         maven.arg(format!("-Dartifact=org.apache.iceberg:{library}:{ICEBERG_VERSION}"));
         maven.arg(format!("-DoutputDirectory={}", dir.display()));
         if !maven.status().is_ok_and(|status| status.success()) {
-            skip("Iceberg for Spark cannot be installed; it needs Maven and Java 25");
+            skip("Iceberg for Spark cannot be installed; it needs Maven and Java 21");
             return None;
         }
     }
