@@ -141,7 +141,12 @@ pub fn compress_lanes<const L: usize>(states: [Lanes<L>; 4], runs: [&[Block]; L]
 #[multiversion(targets("x86_64+avx2+avx512f+avx512vl", "x86_64+avx2"))]
 pub fn compress_eight_lanes(states: [Lanes<8>; 4], runs: [&[Block]; 8]) -> [Lanes<8>; 4] {
     match_target! {
-        "x86_64+avx2" => compress_with(states, runs, |blocks| crate::avx2::transpose_blocks(blocks)),
+        "x86_64+avx2" => cfg_select! {
+            // If the whole build enables AVX2, as `-C target-cpu=native` may, the default version of this function takes this arm too.
+            // That version has no `#[target_feature]`, so it cannot call the AVX2 code without `unsafe`.
+            target_feature = "avx2" => compress_with(states, runs, transpose),
+            _ => compress_with(states, runs, |blocks| crate::avx2::transpose_blocks(blocks)),
+        },
         _ => compress_with(states, runs, transpose),
     }
 }

@@ -6,7 +6,7 @@
 //! This crate is fully optimized in every profile. Its public functions must be neither generic nor `#[inline]`, or they would be
 //! compiled at the caller's optimization level.
 
-#[cfg(target_arch = "x86_64")]
+#[cfg(all(target_arch = "x86_64", not(target_feature = "avx2")))]
 mod avx2;
 mod compress;
 
