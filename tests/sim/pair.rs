@@ -66,6 +66,8 @@ fn with_pair(seed: u64, scenario: impl AsyncFnOnce(&mut Pair)) {
         scenario(&mut pair).await;
         pair.sites.iter().for_each(Site::audit);
         assert!(crate::panics::first().is_empty(), "a task has panicked: {}", crate::panics::first());
+        // Each gateway refers to the link to the other site. That cycle would keep the disks of every seed in memory.
+        pair.sites.iter().for_each(|site| site.incoming.disconnect());
     }));
 }
 

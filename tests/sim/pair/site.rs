@@ -65,6 +65,12 @@ pub struct Link(pub Mutex<LinkState>);
 
 cairn_core::opaque_debug!(Link);
 
+impl Link {
+    pub fn disconnect(&self) {
+        self.0.lock().gateway = None;
+    }
+}
+
 async fn deliver(
     (gateway, power): (Gateway, Power),
     request: http::Request<Bytes>,
@@ -159,7 +165,7 @@ impl Site {
     pub async fn cut_power(&mut self) {
         let (runtime, power) = self.running.take().unwrap();
         power.cut();
-        self.incoming.0.lock().gateway = None;
+        self.incoming.disconnect();
         self.files.crash();
         // The power is already cut, so stopping the runtime only ends its tasks and writes nothing.
         drop(timeout(Duration::from_secs(60), Box::pin(runtime.stop())).await);
