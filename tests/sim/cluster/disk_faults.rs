@@ -2,6 +2,7 @@
 //!
 //! Data and metadata tolerate the loss of two machines. Faults that can destroy data therefore strike at most two in one run.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -160,12 +161,15 @@ impl World {
         }
     }
 
-    /// A full disk keeps `member.json` in its reserve file. If bit rot has corrupted that record, the operator erases the drive,
-    /// as docs/reliability.md says. The machines must be off.
+    /// A full disk keeps `member.json` in its reserve file. If bit rot has corrupted that record, or both copies of the reserve's
+    /// table, the node refuses to start. The operator then erases the drive, as the message says. The machines must be off.
     pub(super) fn erase_drives_with_corrupt_member_record(&self) {
         for machine in self.faults.borrow().corrupt_reserves.iter().map(|&number| &self.machines[number]) {
             let record = DriveDir::open(machine.disk().shared(), Path::new(DRIVE)).and_then(|dir| dir.member_record());
-            if let Err(error @ DirError::Corrupt { .. }) = record {
+            let Err(error) = record else { continue };
+            let is_table_corrupt =
+                matches!(&error, DirError::Io { source, .. } if source.kind() == ErrorKind::InvalidData);
+            if is_table_corrupt || matches!(error, DirError::Corrupt { .. }) {
                 self.note(&format!("the drive of machine {} is erased: {error}", machine.number));
                 machine.replace_disk();
             }

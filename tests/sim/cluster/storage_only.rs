@@ -26,6 +26,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
         let steps = async {
             world.inject_faults(&mix).await;
             world.within(REPAIR_TIMEOUT, "all serve after the faults", world.wait_until_serving()).await;
+            world.within(REPAIR_TIMEOUT, "all voters run", wait_until_all_voters_run(world)).await;
             let member = &world.machines[world.draw(|rng| rng.random_range(1..MEMBERS))];
             world.within(REPAIR_TIMEOUT, "a member becomes storage-only", change_roles(world, member)).await;
             let storage = &world.machines[MEMBERS];
@@ -137,6 +138,19 @@ async fn change_roles(world: &World, machine: &Machine) {
         machine.start();
     }
     while machine.storage_node.get().is_none() && machine.running().is_none() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// A node that has lost its log serves under a new member id before its former voter is replaced. Taking another voter away
+/// meanwhile could cost the quorum.
+async fn wait_until_all_voters_run(world: &World) {
+    loop {
+        let statuses = Vec::from_iter(world.members().filter_map(|it| Some(it.running()?.metadata.status())));
+        let mut voters = statuses.iter().flat_map(|status| &status.members).filter(|member| member.is_voter);
+        if !statuses.is_empty() && voters.all(|voter| statuses.iter().any(|status| status.voter == voter.member)) {
+            return;
+        }
         sleep(POLL_INTERVAL).await;
     }
 }
