@@ -185,10 +185,7 @@ impl Round {
                 self.fetch_rest(&key, &mut sent).await?;
             }
             let KeyVersions { versions: wanted, is_partial, .. } = sent;
-            // If the source has sent only the newest versions, leave the local versions below the oldest of those alone.
-            let oldest = if is_partial { wanted.last() } else { None };
-            let (local, _) =
-                reader.versions(&key, None, |_, version| oldest.is_some_and(|oldest| oldest.id == version.id))?;
+            let local = reader.versions_to_compare(&key, &wanted, is_partial)?;
             for step in plan::steps(&key, &local, wanted).ok_or_else(invalid_response)? {
                 self.check_data_key(&step, &local, &mut usable_keys).await?;
                 steps.push(step);

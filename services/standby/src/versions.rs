@@ -1,5 +1,6 @@
 //! Reads the versions and manifests of a bucket in the form in which the sites compare them.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -10,6 +11,7 @@ use cairn_state_machine::row::prefix_end;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
 use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::foreign_id::{ForeignId, IdPrefix};
 use cairn_state_machine::rows::history::{HistoryRow, bucket_prefix};
 use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
@@ -47,7 +49,7 @@ pub(crate) fn rewritten(clock: &ClockRow, bucket: &BucketRow, tracking: &Trackin
 
 /// Where a list of versions has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+enum Ending {
     Oldest,
     /// At the last version that the caller needs.
     Last,
@@ -58,6 +60,7 @@ pub(crate) enum Ending {
 pub(crate) struct Reader {
     view: View,
     bucket: BucketId,
+    id_prefix: Option<IdPrefix>,
     has_older: bool,
     /// The size limit for one key's versions. It applies only when they are sent, so that a site can always remove or restore its
     /// own versions.
@@ -80,6 +83,7 @@ impl Reader {
         Ok(Self {
             view: index.map_or_else(|| view.clone(), |index| view.at(bucket, index, true)),
             bucket,
+            id_prefix: row.id_prefix,
             has_older: row.versioning != Versioning::Off || ledger.versions != ledger.objects,
             key_bytes_max: usize::MAX,
             clock: ClockRow::read(view)?,
@@ -89,7 +93,7 @@ impl Reader {
 
     /// Returns a key's versions and their positions, newest first. The list begins below `after`, and includes the first version
     /// that satisfies `is_last`.
-    pub(crate) fn versions(
+    fn versions(
         &self,
         key: &ObjectKey,
         after: Option<VersionId>,
@@ -119,6 +123,44 @@ impl Reader {
             OlderVersionRow::scan_between(&self.view, &from, prefix_end(&prefix).as_deref(), |_, row| visit(&row.0))?;
         }
         Ok((versions, ending))
+    }
+
+    /// The local versions that `wanted` takes the place of, newest first.
+    ///
+    /// If the source has sent only the newest versions, the local versions below the oldest of those are left alone, unless a wanted
+    /// version has the same id. Such a version must be replaced, because an id names one version (invariant 33). A new null version
+    /// is the usual case.
+    pub(crate) fn versions_to_compare(
+        &self,
+        key: &ObjectKey,
+        wanted: &[SentVersion],
+        is_partial: bool,
+    ) -> Result<Vec<(VersionId, SentVersion)>> {
+        let oldest = if is_partial { wanted.last() } else { None };
+        let (mut local, ending) =
+            self.versions(key, None, |_, version| oldest.is_some_and(|oldest| oldest.id == version.id))?;
+        if ending == Ending::Oldest {
+            return Ok(local);
+        }
+        let lowest = local.last().map(|(position, _)| *position);
+        for version in wanted {
+            if let Some(row) = self.find(key, version.id.as_ref())?
+                && Some(row.version) < lowest
+            {
+                local.push((row.version, self.convert(&row)));
+            }
+        }
+        local.sort_by_key(|(position, _)| Reverse(*position));
+        Ok(local)
+    }
+
+    /// Finds a version by its id. `None` selects the null version.
+    fn find(&self, key: &ObjectKey, id: Option<&ForeignId>) -> Result<Option<ObjectRow>> {
+        let id = id.map_or("null", ForeignId::as_str);
+        match query::resolve_version(&self.view, (self.bucket, self.id_prefix), key, Some(id))? {
+            Some(choice) => Ok(query::version(&self.view, self.bucket, key, choice)?),
+            None => Ok(None),
+        }
     }
 
     fn versions_to_send(

@@ -15,6 +15,7 @@ use cairn_standby::protocol::{NO_REQUEST, PairKey, Request, Response, Update};
 use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::row::{read_cbor, write_cbor};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
+use cairn_state_machine::rows::foreign_id::ForeignId;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use cairn_test_support::faulty_fs::FaultPlan;
@@ -319,6 +320,57 @@ fn primary_cannot_remove_a_compliance_lock() {
             "compliance",
         );
         assert_eq!(get(&own, &format!("/{}/a", kept.alias)).await.unwrap(), "a record");
+    });
+}
+
+#[test]
+fn primary_cannot_give_two_versions_the_same_id() {
+    story(async |pair| {
+        let (a, b) = (pair.client(A), pair.client(B));
+        pair.put_locked("a").await;
+        let (_, headers, _) = s3(&a, "HEAD /locked/a", &[], "").await;
+        let oldest = ForeignId::new(headers["x-amz-version-id"].to_str().unwrap()).unwrap();
+        pair.put_locked("a").await;
+        wait_for_sync(&b).await;
+
+        // The response has only the second and the third version, so the id is unique within it.
+        pair.forge(move |_, mut response| {
+            if let Response::Keys(Some(page)) = &mut response {
+                for sent in page.keys.values_mut().filter(|sent| sent.is_partial) {
+                    sent.versions[0].id = Some(oldest.clone());
+                }
+            }
+            Some(response)
+        });
+        pair.put_locked("a").await;
+        wait_for_sync(&b).await;
+        pair.sites[B].audit();
+        assert!(advises(&b, "before the end of their compliance locks").await);
+    });
+}
+
+#[test]
+fn null_version_is_replaced_although_its_change_is_on_a_later_page() {
+    story(async |pair| {
+        let a = pair.client(A);
+        let versioning =
+            |status| format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>");
+        ok(&a, "PUT /first?versioning=", &[], versioning("Enabled")).await;
+        ok(&a, "PUT /first/a", &[], "above the null version").await;
+        wait_for_sync(&pair.client(B)).await;
+
+        // The first page of changes has the key only because of a version that no longer exists.
+        pair.cut(true);
+        let (_, headers, _) = s3(&a, "PUT /first/a", &[], "").await;
+        let id = headers["x-amz-version-id"].to_str().unwrap();
+        ok(&a, &format!("DELETE /first/a?versionId={id}"), &[], "").await;
+        for number in 0..1000 {
+            ok(&a, &format!("PUT /first/{number}"), &[], "").await;
+        }
+        ok(&a, "PUT /first?versioning=", &[], versioning("Suspended")).await;
+        ok(&a, "PUT /first/a", &[], "the new null version").await;
+        pair.cut(false);
+        pair.assert_equal(B).await;
     });
 }
 
