@@ -312,7 +312,8 @@ pub struct KeyVersions {
     /// Newest first.
     #[n(0)]
     pub versions: Vec<SentVersion>,
-    /// Whether the key may have older versions than those listed. The receiver leaves its older versions unchanged.
+    /// Whether the key may have older versions than those listed. The receiver leaves its older versions unchanged, unless
+    /// a listed version has the same id.
     #[n(1)]
     pub is_partial: bool,
     /// Set if the list was too long for one response.

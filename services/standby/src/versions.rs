@@ -11,7 +11,7 @@ use cairn_state_machine::row::prefix_end;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
 use cairn_state_machine::rows::clock::ClockRow;
-use cairn_state_machine::rows::foreign_id::{ForeignId, IdPrefix};
+use cairn_state_machine::rows::foreign_id::IdPrefix;
 use cairn_state_machine::rows::history::{HistoryRow, bucket_prefix};
 use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
@@ -21,6 +21,7 @@ use cairn_state_machine::{Cursor, Row, Table};
 
 use crate::Result;
 use crate::error::{StandbyError, unavailable};
+use crate::plan::{self, id_of};
 use crate::protocol::{KeyPage, KeyVersions, Rest, Selection};
 
 /// The most keys in a page. A request that names this many stays below its limit of 1 MiB, even with the longest keys.
@@ -142,25 +143,21 @@ impl Reader {
         if ending == Ending::Oldest {
             return Ok(local);
         }
-        let lowest = local.last().map(|(position, _)| *position);
-        for version in wanted {
-            if let Some(row) = self.find(key, version.id.as_ref())?
-                && Some(row.version) < lowest
-            {
-                local.push((row.version, self.convert(&row)));
-            }
+        let mut older = Vec::new();
+        for id in plan::missing_ids(&local, wanted) {
+            older.extend(self.find(key, id)?);
         }
-        local.sort_by_key(|(position, _)| Reverse(*position));
+        older.sort_by_key(|(position, _)| Reverse(*position));
+        local.extend(older);
         Ok(local)
     }
 
-    /// Finds a version by its id. `None` selects the null version.
-    fn find(&self, key: &ObjectKey, id: Option<&ForeignId>) -> Result<Option<ObjectRow>> {
-        let id = id.map_or("null", ForeignId::as_str);
-        match query::resolve_version(&self.view, (self.bucket, self.id_prefix), key, Some(id))? {
-            Some(choice) => Ok(query::version(&self.view, self.bucket, key, choice)?),
-            None => Ok(None),
-        }
+    /// Finds the version that has exactly this id. `None` selects the null version.
+    fn find(&self, key: &ObjectKey, id: Option<&str>) -> Result<Option<(VersionId, SentVersion)>> {
+        let choice = query::resolve_version(&self.view, (self.bucket, self.id_prefix), key, id.or(Some("null")))?;
+        let Some(choice) = choice else { return Ok(None) };
+        let row = query::version(&self.view, self.bucket, key, choice)?;
+        Ok(row.map(|row| (row.version, self.convert(&row))).filter(|(_, version)| id_of(version) == id))
     }
 
     fn versions_to_send(

@@ -359,7 +359,8 @@ fn null_version_is_replaced_although_its_change_is_on_a_later_page() {
         ok(&a, "PUT /first/a", &[], "above the null version").await;
         wait_for_sync(&pair.client(B)).await;
 
-        // The first page of changes has the key only because of a version that no longer exists.
+        // The first page of changes has the key only because of a version that no longer exists. A page has at most 960 changes
+        // (`PAGE_KEYS`), so the other keys move the null version's change to the second page.
         pair.cut(true);
         let (_, headers, _) = s3(&a, "PUT /first/a", &[], "").await;
         let id = headers["x-amz-version-id"].to_str().unwrap();
