@@ -41,7 +41,8 @@ pub struct Evaluation {
 
 /// The tombstones in the memtable that one entry may step over, which takes about a millisecond. A scan normally begins after the
 /// rows that were deleted, so the simulator fails at this limit. But a client can delete the middle versions of a key, and then write
-/// and delete its newest version again and again. A flush ends that, because the tree purges the tombstones that scans meet in runs.
+/// and delete its newest version again and again, or delete a hundred snapshots that lie before a hundred others. A flush ends that,
+/// because the tree purges the tombstones that scans meet in runs.
 const TOMBSTONES_MAX: u64 = 8192;
 
 /// Evaluates entries. Cheap to clone.

@@ -57,11 +57,18 @@ pub(crate) struct RowCache {
     tables: Vec<BTreeMap<Bytes, Entry>>,
     /// The writes of the current operation, oldest first.
     undo: Vec<Undo>,
+    /// For a prefix that a scan has read to its end, the key from which all its base rows are cached. Later scans stop there, so
+    /// that they do not step over the same tombstones again. This changes neither their results nor what they count against a budget.
+    complete_from: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl RowCache {
     pub(crate) fn new() -> Self {
-        Self { tables: (0..=u8::MAX).map(|_| BTreeMap::new()).collect(), undo: Vec::new() }
+        Self {
+            tables: (0..=u8::MAX).map(|_| BTreeMap::new()).collect(),
+            undo: Vec::new(),
+            complete_from: BTreeMap::new(),
+        }
     }
 
     /// Returns a cached row, and whether this operation touches it for the first time.
@@ -109,11 +116,24 @@ impl RowCache {
         self.tables[table as usize].contains_key(key)
     }
 
+    pub(crate) fn complete_from(&self, prefix: &[u8]) -> Option<&[u8]> {
+        self.complete_from.get(prefix).map(Vec::as_slice)
+    }
+
+    /// Records that every base row under `prefix`, starting at `from`, is cached.
+    pub(crate) fn set_complete_from(&mut self, prefix: &[u8], from: &[u8]) {
+        if self.complete_from(prefix).is_none_or(|start| from < start) {
+            self.complete_from.insert(prefix.to_vec(), from.to_vec());
+        }
+    }
+
     pub(crate) fn commit(&mut self) {
         self.undo.clear();
     }
 
     pub(crate) fn roll_back(&mut self) {
+        // A row that was written without being read leaves the cache, although the base rows may have it.
+        self.complete_from.clear();
         while let Some(Undo { table, key, before }) = self.undo.pop() {
             let entries = &mut self.tables[table as usize];
             match before {

@@ -224,10 +224,15 @@ impl<'a> Transaction<'a> {
         from: &[u8],
         limit: usize,
     ) -> Result<Page, Stop> {
-        for (key, value) in self.scan_uncached(table, prefix, from, limit, Bytes::clone)? {
+        let uncached = self.scan_uncached(table, prefix, from, limit, Bytes::clone)?;
+        let has_reached_end = uncached.len() < limit;
+        for (key, value) in uncached {
             let row = decode(&key, &value)?;
             self.count(1, value.len())?;
             self.cache.insert(table, key, Some(row), self.operation);
+        }
+        if has_reached_end {
+            self.cache.set_complete_from(prefix, from);
         }
         // The rows read from the base are now cached together with the entry's own changes, so build the result from the cache.
         let page = self.cache.existing(table, prefix, from, limit);
@@ -265,10 +270,12 @@ impl<'a> Transaction<'a> {
         assert_eq!(prefix.first(), Some(&(table as u8)), "the scan prefix must start with the table byte");
         assert!(from.starts_with(prefix), "the scan must start under its prefix");
         let mut found = Vec::new();
-        if limit == 0 {
+        let complete_from = self.cache.complete_from(prefix);
+        if limit == 0 || complete_from.is_some_and(|start| start <= from) {
             return Ok(found);
         }
-        self.base.scan(from, prefix_end(prefix).as_deref(), &mut |key, value| {
+        let end = prefix_end(prefix);
+        self.base.scan(from, complete_from.or(end.as_deref()), &mut |key, value| {
             if !self.cache.contains(table, key) {
                 found.push((Bytes::copy_from_slice(key), value_of(value)));
             }

@@ -4,7 +4,10 @@ use core::ops::ControlFlow;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use super::history::put_empty;
+use cairn_state_machine::operation::HistoryChange;
+use cairn_state_machine::rows::history::{PastRow, SnapshotRow};
+
+use super::history::{put_empty, snapshot, with_history};
 use super::*;
 
 /// After this many attempts, the test supplies all rows at once, so that a large entry does not take too long.
@@ -166,4 +169,28 @@ fn deleting_versions_newest_first_skips_few_tombstones() {
         harness.succeed(operations);
     }
     assert!(deleted.len() >= 50);
+}
+
+#[test]
+fn expiry_scans_past_the_newest_snapshot_only_once() {
+    let (mut harness, bucket) = with_history(0, 0);
+    let puts: Vec<_> = (0..100).map(|number| put_empty(bucket, &number.to_string())).collect();
+    harness.succeed(puts.clone());
+    harness.succeed(puts);
+    harness.accept(bucket, snapshot("kept", None));
+    let mut deleted = BTreeSet::new();
+    for _ in 0..10 {
+        let outcome = harness.one(GATEWAY, Operation::History(bucket, snapshot("deleted", None)));
+        let Outcome::SnapshotCreated(index) = outcome else { panic!("{outcome:?}") };
+        harness.accept(bucket, HistoryChange::DeleteSnapshot { name: "deleted".into(), administrator: false });
+        deleted.insert(SnapshotRow::key(&(bucket, index, "deleted".into())));
+    }
+
+    // For each of the 100 overwritten versions, the operation looks for a snapshot that keeps it.
+    let operations = vec![Operation::History(bucket, HistoryChange::Expire { low_on_space: false })];
+    let batch = batch(vec![Proposal { request: Some(harness.request(GATEWAY)), operations, authors: None }]);
+    let rows = Tombstones { rows: &harness.rows, deleted: &deleted, skipped: 0.into() };
+    let applied = apply(&rows as &dyn RowSource, LogIndex(harness.index.0 + 1), &batch).unwrap();
+    let released = applied.effects.iter().filter(|(key, value)| key[0] == PastRow::TABLE as u8 && value.is_none());
+    assert_eq!((released.count(), rows.skipped.get()), (100, 10));
 }

@@ -32,7 +32,7 @@ pub(super) fn with_history(window: u64, guaranteed: u64) -> (Harness, BucketId) 
     (harness, bucket)
 }
 
-fn snapshot(name: &str, index: Option<LogIndex>) -> HistoryChange {
+pub(super) fn snapshot(name: &str, index: Option<LogIndex>) -> HistoryChange {
     HistoryChange::CreateSnapshot { name: name.into(), index, protected: false, administrator: false, scheduled: false }
 }
 

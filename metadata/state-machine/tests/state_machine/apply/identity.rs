@@ -121,6 +121,21 @@ fn changes_of_one_operation_are_atomic() {
 }
 
 #[test]
+fn scan_finds_a_row_whose_removal_was_rolled_back_in_the_same_entry() {
+    let (mut harness, _) = Harness::bootstrapped();
+    change(&mut harness, [create_user("app"), add_key("key", USER)]).unwrap();
+    // This removes the user's link to the key without reading it, scans the user's links to their end, and is then rejected.
+    let rejected = Operation::Identity(vec![
+        IdentityChange::RemoveKey("key".into()),
+        IdentityChange::RevokeSessions(USER),
+        IdentityChange::RemoveKey("unknown".into()),
+    ]);
+    let outcomes = harness.propose(GATEWAY, vec![rejected, Operation::Identity(vec![IdentityChange::Delete(USER)])]);
+    assert!(matches!(outcomes[..], [Outcome::Rejected(Rejection::Unknown { .. }), Outcome::Done]), "{outcomes:?}");
+    assert_eq!(harness.get::<AccessKeyRow>(&"key".into()), None);
+}
+
+#[test]
 fn entities_of_an_account_have_a_total_size() {
     let (mut harness, _) = Harness::bootstrapped();
     change(&mut harness, [create(TENANT, Entity::new(TENANT, "tenant", Detail::Account))]).unwrap();
