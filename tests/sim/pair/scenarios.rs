@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_admin_api::api::standby::StandbyRole;
-use cairn_core::ObjectKey;
+use cairn_core::{LogIndex, ObjectKey, VersionId};
 use cairn_harness::seed;
 use cairn_metadata::query::Moment;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::credentials::Credentials;
 use cairn_objects::MasterKeys;
 use cairn_standby::protocol::{NO_REQUEST, PairKey, Request, Response, Update};
-use cairn_state_machine::operation::IdentityChange;
+use cairn_state_machine::operation::{IdentityChange, SentVersion};
 use cairn_state_machine::row::{read_cbor, write_cbor};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::foreign_id::ForeignId;
@@ -346,6 +346,62 @@ fn primary_cannot_give_two_versions_the_same_id() {
         wait_for_sync(&b).await;
         pair.sites[B].audit();
         assert!(advises(&b, "before the end of their compliance locks").await);
+    });
+}
+
+/// Follows the advice under "Known problems" of release 0.4.0 in the changelog.
+#[test]
+fn id_that_an_intruder_has_planted_is_deleted_without_losing_a_later_write() {
+    story(async |pair| {
+        let (a, b) = (pair.client(A), pair.client(B));
+        let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+        ok(&a, "PUT /first?versioning=", &[], versioning).await;
+        wait_for_sync(&b).await;
+
+        // The intruder sends versions with the ids that the standby would assign in its next 500 log entries. Each round takes a
+        // new id prefix. An intruder would have to predict it, but the test reads it.
+        let log = pair.sites[B].log().clone();
+        pair.forge(move |_, mut response| {
+            if let Response::Keys(Some(page)) = &mut response {
+                let view = log.read_stale();
+                let (prefix, applied) = (BucketRow::all(&view).unwrap()[0].1.id_prefix.unwrap(), view.index().0);
+                for sent in page.keys.values_mut() {
+                    let real = sent.versions.remove(0);
+                    let ids = (applied..applied + 500)
+                        .map(|index| prefix.id_at(VersionId { index: LogIndex(index), ordinal: 0 }));
+                    sent.versions = ids.map(|id| SentVersion { id: Some(id), ..real.clone() }).collect();
+                }
+            }
+            Some(response)
+        });
+        ok(&a, "PUT /first/planted", &[], "").await;
+        wait_for_sync(&b).await;
+        pair.sites[A].cut_power().await;
+        pair.sites[A].incoming.0.lock().tamper = None;
+        pair.run(B, "remove", json!({ "force": true })).await.unwrap();
+        let (_, headers, _) = s3(&b, "PUT /first/planted", &[], "a later write").await;
+        let version = format!("/first/planted?versionId={}", headers["x-amz-version-id"].to_str().unwrap());
+        let listed = versions(&b, "first").await.unwrap();
+        let same_id = listed.iter().filter(|(line, _)| format!("/first/{line}").starts_with(&version));
+        assert_eq!(same_id.count(), 2, "{version}: {listed:?}");
+
+        let (to_a, to_b) = (pair.sites[A].incoming.clone(), pair.sites[B].incoming.clone());
+        pair.sites[A] = Site::new(3, 4, to_a, to_b);
+        pair.sites[A].start().await;
+        pair.run(A, "follow", json!({ "token": invite(&pair.sites[B].own()).await["token"] })).await.unwrap();
+        pair.sites[A].key = pair.sites[A].site_key();
+        wait(30).await;
+        let status = pair.sites[A].status().await;
+        assert!(status.first_copy && status.problem.is_some(), "{status:?}");
+
+        ok(&b, "PUT /first/saved", &[("x-amz-copy-source", &version)], "").await;
+        for expected in ["a later write", ""] {
+            assert_eq!(get(&b, &version).await.unwrap(), expected);
+            ok(&b, &format!("DELETE {version}"), &[], "").await;
+        }
+        assert_eq!(get(&b, &version).await, Err(404));
+        pair.assert_equal(A).await;
+        assert_eq!(get(&pair.client(A), "/first/saved").await.unwrap(), "a later write");
     });
 }
 
