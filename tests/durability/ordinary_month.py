@@ -141,14 +141,19 @@ class Cluster(Site):
         return any(problem["name"] == "drive-errors" and problem["severity"] == "warning" for problem in problems)
 
     def replace(self, node, old, problem):
-        """Mounts a new disk, and runs the command that the status gives."""
-        command, *_ = self.advice(problem, "drive replace")
-        report(f"  cairn {command}")
+        """Mounts a new disk, and runs the commands that the status gives."""
+        if problem == "drive-errors" and node not in self.gateways:
+            # A storage-only node replaces only a drive that has failed. The operator confirms the plan of the drain.
+            commands = [self.advice(problem, "drive add")[0], self.advice(problem, "drive drain")[0] + " --yes"]
+        else:
+            commands = [self.advice(problem, "drive replace")[0]]
         new = Path(tempfile.mkdtemp(prefix=f"{node.log.stem}-disk-", dir=self.home)) / "cairn"
         new.mkdir()
         # A node restarts by itself if its log needed the drive.
         node.wait_ready()
-        self.cli(command.replace(" DIR", f" {new}"))
+        for command in commands:
+            report(f"  cairn {command}")
+            self.cli(command.replace(" DIR", f" {new}"))
         node.drives[node.drives.index(old)] = new
 
     def check_processes(self):
