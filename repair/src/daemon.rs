@@ -118,7 +118,6 @@ impl RepairDaemon {
             cx: runner.register(catalog::GARBAGE_COLLECTION),
             deps: deps.clone(),
             config: config.clone(),
-            removes_lost_drives: deps.liveness.is_none(),
             stop: stop.clone(),
         };
         runner.supervise(gc.cx.clone(), gc, GcWorker::run);

@@ -131,7 +131,7 @@ def test_drives_of_a_single_server(new_tab):
         close(tab)
         expect(tile(tab, drive)).to_contain_text("Lost")
         set_repair(tab, "Resume")
-        # A standalone server removes a lost drive as soon as its chunks are rebuilt.
+        # A replaced drive is removed as soon as its chunks are rebuilt.
         expect(tile(tab, drive)).to_have_count(0)
         expect(tab.locator(".tile")).to_have_count(7)
         wait_for(lambda: server.cairn("status")["fully_redundant"])

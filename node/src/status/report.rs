@@ -118,7 +118,7 @@ fn is_replaced(row: &DriveRow, all: &BTreeMap<DriveId, DriveRow>) -> bool {
 }
 
 /// The drives that the status shows. It omits removed drives, drives from before a restore, and replaced drives whose chunks are
-/// rebuilt. The last kind must be filtered here, because only a standalone server marks them as removed.
+/// rebuilt. Repair marks the last kind as removed only later, and not at all if the successor merely has the same path.
 pub(super) fn listed_drives(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
     let all = cairn_repair::scan::drive_states(rows)?;
     let mut listed = BTreeMap::new();

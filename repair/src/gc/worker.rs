@@ -41,8 +41,6 @@ pub(crate) struct GcWorker {
     pub cx: Context,
     pub deps: RepairDeps,
     pub config: RepairConfig,
-    /// Whether empty lost drives are removed. In a cluster, a lost drive may return with its node.
-    pub removes_lost_drives: bool,
     pub stop: CancellationToken,
 }
 
@@ -187,7 +185,7 @@ impl GcWorker {
                 break;
             }
         }
-        remove_drive::remove(&self.deps.client, self.removes_lost_drives).await?;
+        remove_drive::remove(&self.deps.client).await?;
         Ok(())
     }
 

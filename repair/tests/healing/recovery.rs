@@ -26,7 +26,7 @@ use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost, Removed};
 use cairn_state_machine::{Operation, Outcome, Row};
-use cairn_test_support::memory_drives::seeded_bytes;
+use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Daemon, TestCluster, run};
@@ -409,7 +409,21 @@ fn removal_of_a_replaced_drive_does_not_wait_for_its_garbage() {
         let lose = Operation::SetDriveState { drive: DriveId(2), from: Active, to: Lost };
         cluster.client.propose(vec![Operation::RegisterDrives { node: NodeId(2), drives }, lose]).await.unwrap();
         assert_eq!(DriveLedgerRow::get(&cluster.client.read_stale(), &DriveId(2)).unwrap().unwrap().garbage_chunks, 1);
-        assert_eq!(remove_drive::remove(&cluster.client, true).await.unwrap(), 1);
+        assert_eq!(remove_drive::remove(&cluster.client).await.unwrap(), 1);
         assert_eq!([2, 3].map(|drive| cluster.state(drive)), [Removed, Lost]);
+    });
+}
+
+#[test]
+fn cluster_removes_a_replaced_drive_but_not_one_that_was_lost_when_another_node_got_a_drive() {
+    run(async |cluster| {
+        cluster.set_fault(&[2, 3], Some(DriveFault::Unavailable));
+        let drives = vec![NewDrive { id: DriveId(20), weight: 1, label: String::new() }];
+        let lose = |drive| Operation::SetDriveState { drive: DriveId(drive), from: Active, to: Lost };
+        propose(cluster, vec![Operation::RegisterDrives { node: NodeId(2), drives }, lose(2), lose(3)]).await;
+        let daemon = cluster.daemon().await;
+        sleep(Duration::from_secs(120)).await;
+        assert_eq!([2, 3].map(|drive| cluster.state(drive)), [Removed, Lost]);
+        daemon.daemon.stop().await;
     });
 }

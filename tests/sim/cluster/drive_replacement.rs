@@ -101,7 +101,7 @@ async fn wait_for_healthy_log(machine: &Machine) {
 
 /// Adds a new drive, replacing `old` if given, and retries until that succeeds.
 pub(super) async fn add_drive(world: &World, machine: &Machine, old: Option<&Path>) -> PathBuf {
-    let name = old.and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
+    let mut name = old.and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
     let adding = async {
         let mut fresh = machine.add_disk();
         for number in 0_u64.. {
@@ -121,6 +121,10 @@ pub(super) async fn add_drive(world: &World, machine: &Machine, old: Option<&Pat
             if message.contains("already") {
                 machine.configure_drive(None, &fresh);
                 fresh = machine.add_disk();
+            }
+            // An earlier request has succeeded without a response, and repair has already removed the old drive.
+            if number > 0 && message.contains("no drive") {
+                name = None;
             }
             sleep(POLL_INTERVAL).await;
         }
