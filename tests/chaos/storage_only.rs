@@ -157,6 +157,50 @@ async fn storage_only_nodes_are_operated_like_other_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_drive_is_removed_as_advised_and_another_node_refuses_it() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let (s3, bodies) = start(&mut testbed, &STORAGE).await;
+    testbed.kill("four");
+    wait_until(&mut testbed, "its chunks are rebuilt", |it| chunks(it, 4) == 0 && it["fully_redundant"] == true);
+    let moved = testbed.path("five", "/srv/disk-3");
+    fs::rename(testbed.path("four", "/srv/disk-2"), &moved).unwrap();
+    testbed.start("four");
+
+    let steps = |status: &Value| -> Vec<String> {
+        let failures = status["problems"].as_array().unwrap().iter().filter(|it| it["name"] == "drive-failed");
+        failures.map(|it| it["next"].as_str().unwrap().to_owned()).collect()
+    };
+    let status = wait_until(&mut testbed, "only the missing drive is lost", |it| {
+        is_healthy(it) && of_machine(&it["drives"], 4).any(|drive| drive["state"] == "active") && steps(it).len() == 1
+    });
+    fs::create_dir(testbed.path("four", "/srv/disk-3")).unwrap();
+    for command in steps(&status)[0].split('`').skip(1).step_by(2) {
+        // Avoid literal paths. The testbed would map them to machine `one`, which runs the command.
+        let command = command.replace(":/srv/", ":").replace(" DIR", " $(cd ../four/srv; pwd)/disk-3");
+        // The node serves its chunks at once, but accepts a new drive only when it has registered.
+        testbed.run_until_ok("one", &command.replace(" --wait", " --wait --yes"));
+    }
+    wait_until(&mut testbed, "the problem has ended", |it| is_healthy(it) && steps(it).is_empty());
+
+    testbed.stop("five");
+    let path = testbed.path("five", "/etc/cairn/node.toml");
+    let mut config = Settings::from_file(&path).resolve().unwrap();
+    config.drives.push(moved);
+    fs::write(&path, config.to_toml().unwrap()).unwrap();
+    let error = testbed.start_expecting_failure("five");
+    assert!(error.contains("disk-3 holds drive") && error.contains("take it out of this node's drives"), "{error}");
+    config.drives.pop();
+    fs::write(&path, config.to_toml().unwrap()).unwrap();
+    testbed.start("five");
+    wait_until(&mut testbed, "the node is back", is_healthy);
+    assert_readable(&s3, &bodies).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn further_bad_block_in_a_damaged_chunk_changes_the_verdict() {
     const CHUNK_BYTES: usize = 512 << 10;
     if !cairn_harness::long_or_selected() {

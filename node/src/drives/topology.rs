@@ -169,6 +169,13 @@ async fn adopt(
     let (drive, path) = (dir.identity().drive, dir.path().display());
     let operation = match registered.get(&drive) {
         Some(row) if row.node == local => None,
+        Some(row) if row.state == DriveState::Removed => {
+            return Err(anyhow::anyhow!(
+                "{path} holds drive {drive}, which was removed from the cluster and has no data: \
+                 take it out of this node's drives"
+            )
+            .into());
+        }
         Some(row) => {
             let remote = RemoteDrive::new(pool.clone(), row.node, drive);
             let response = tokio::time::timeout(OWNER_PROBE_TIMEOUT, remote.list(None, 1)).await;

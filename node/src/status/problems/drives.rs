@@ -93,8 +93,13 @@ pub(super) fn without_finding(status: &ClusterStatus, drive: &Drive) -> Option<P
     let (message, next) = if drive.stranded {
         (format!("{name} cannot be emptied"), for_stranded(drive))
     } else if drive.state == DriveState::Lost && drive.chunks == 0 && is_on_live_node(status, drive) {
-        let (replace, drive) = (replace_command(status, drive), drive_argument(status, drive));
-        let next = format!("Replace it with {replace}, or remove it with `cairn drive drain {drive} --wait`.");
+        let remove = format!("`cairn drive drain {} --wait`", drive_argument(status, drive));
+        let next = if is_on_storage_only_node(status, drive) {
+            // Such a node cannot record that a lost drive has a successor, so a replacement would not end this problem.
+            format!("Unless it has a replacement, run {}. Then remove it with {remove}.", add_command(status, drive))
+        } else {
+            format!("Replace it with {}, or remove it with {remove}.", replace_command(status, drive))
+        };
         (format!("{name} is lost, and no data depends on it"), next)
     } else {
         return None;
