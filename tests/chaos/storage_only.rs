@@ -177,14 +177,16 @@ async fn lost_drive_is_removed_as_advised_and_another_node_refuses_it() {
     let status = wait_until(&mut testbed, "only the missing drive is lost", |it| {
         is_healthy(it) && of_machine(&it["drives"], 4).any(|drive| drive["state"] == "active") && steps(it).len() == 1
     });
-    fs::create_dir(testbed.path("four", "/srv/disk-3")).unwrap();
+    // The new disk has the old path, so a command that names the path could select the wrong drive.
+    fs::create_dir(testbed.path("four", "/srv/disk-2")).unwrap();
     for command in steps(&status)[0].split('`').skip(1).step_by(2) {
         // Avoid literal paths. The testbed would map them to machine `one`, which runs the command.
-        let command = command.replace(":/srv/", ":").replace(" DIR", " $(cd ../four/srv; pwd)/disk-3");
+        let command = command.replace(":/srv/", ":").replace(" DIR", " $(cd ../four/srv; pwd)/disk-2");
         // The node serves its chunks at once, but accepts a new drive only when it has registered.
         testbed.run_until_ok("one", &command.replace(" --wait", " --wait --yes"));
     }
-    wait_until(&mut testbed, "the problem has ended", |it| is_healthy(it) && steps(it).is_empty());
+    let status = wait_until(&mut testbed, "the problem has ended", |it| is_healthy(it) && steps(it).is_empty());
+    assert_eq!(Vec::from_iter(of_machine(&status["drives"], 4).map(|drive| &drive["state"])), ["active", "active"]);
 
     testbed.stop("five");
     let path = testbed.path("five", "/etc/cairn/node.toml");
@@ -192,7 +194,7 @@ async fn lost_drive_is_removed_as_advised_and_another_node_refuses_it() {
     config.drives.push(moved);
     fs::write(&path, config.to_toml().unwrap()).unwrap();
     let error = testbed.start_expecting_failure("five");
-    assert!(error.contains("disk-3 holds drive") && error.contains("take it out of this node's drives"), "{error}");
+    assert!(error.contains("disk-3 holds drive") && error.contains("without that directory"), "{error}");
     config.drives.pop();
     fs::write(&path, config.to_toml().unwrap()).unwrap();
     testbed.start("five");

@@ -171,8 +171,8 @@ async fn adopt(
         Some(row) if row.node == local => None,
         Some(row) if row.state == DriveState::Removed => {
             return Err(anyhow::anyhow!(
-                "{path} holds drive {drive}, which was removed from the cluster and has no data: \
-                 take it out of this node's drives"
+                "{path} holds drive {drive}, which was removed from the cluster and cannot be used again: \
+                 start this node without that directory in its list of drives"
             )
             .into());
         }

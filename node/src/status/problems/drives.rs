@@ -93,12 +93,17 @@ pub(super) fn without_finding(status: &ClusterStatus, drive: &Drive) -> Option<P
     let (message, next) = if drive.stranded {
         (format!("{name} cannot be emptied"), for_stranded(drive))
     } else if drive.state == DriveState::Lost && drive.chunks == 0 && is_on_live_node(status, drive) {
-        let remove = format!("`cairn drive drain {} --wait`", drive_argument(status, drive));
+        let replace = replace_command(status, drive);
         let next = if is_on_storage_only_node(status, drive) {
-            // Such a node cannot record that a lost drive has a successor, so a replacement would not end this problem.
-            format!("Unless it has a replacement, run {}. Then remove it with {remove}.", add_command(status, drive))
+            // Such a node cannot record that a lost drive was replaced, so the operator must remove it. The command has the id,
+            // because the path selects the new drive if that is mounted at the same place.
+            format!(
+                "If you have a new disk for it, run {replace}, unless you already have. In any case, then remove the lost drive with `cairn drive drain {} --wait`.",
+                drive.id
+            )
         } else {
-            format!("Replace it with {}, or remove it with {remove}.", replace_command(status, drive))
+            let drive = drive_argument(status, drive);
+            format!("Replace it with {replace}, or remove it with `cairn drive drain {drive} --wait`.")
         };
         (format!("{name} is lost, and no data depends on it"), next)
     } else {
