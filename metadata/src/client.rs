@@ -111,6 +111,11 @@ impl Client {
         self.inner.node.applied.version()
     }
 
+    /// The newest state machine version that this node supports.
+    pub fn version_max(&self) -> u8 {
+        self.inner.node.config.version_max
+    }
+
     /// Refuses operations that need an upgrade which is not finalized yet. A leader on the previous release cannot decode them,
     /// and would reject every proposal that is forwarded in the same request.
     async fn check_version(&self, operations: &[Operation]) -> Result<(), ProposeError> {

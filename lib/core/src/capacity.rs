@@ -35,4 +35,14 @@ impl DriveHealth {
             _ => Fullness::Normal,
         }
     }
+
+    /// How many bytes can be added before the drive is nearly full.
+    pub fn bytes_until_nearly_full(&self) -> u64 {
+        let free_at_warning = self.total_bytes / 100 * u64::from(100 - NEARLY_FULL_PERCENT);
+        let by_percentage = self.available_bytes.saturating_sub(free_at_warning);
+        // Each added byte lowers the free space and also raises what the drive stores.
+        let until_half_is_stored = self.available_bytes.saturating_sub(self.allocated_bytes) / 2;
+        let by_size = until_half_is_stored.min(self.available_bytes.saturating_sub(GIB));
+        by_percentage.max(by_size)
+    }
 }

@@ -195,23 +195,34 @@ impl Geometry {
         (chosen.len() == self.k()).then_some(chosen)
     }
 
+    /// The geometries from which defaults are chosen, narrowest first.
+    pub(crate) const STANDARD: [Self; 7] = [
+        Self::from_const(1, 0),
+        Self::from_const(1, 1),
+        Self::from_const(2, 1),
+        Self::from_const(2, 2),
+        Self::from_const(4, 2),
+        Self::from_const(6, 3),
+        Self::from_const(8, 4),
+    ];
+
+    /// The default for a single machine with this many drives. For a cluster, see [`crate::ClusterShape::default_scheme`].
     pub const fn standard_for(drives: usize) -> Self {
-        match drives {
-            0 | 1 => Self::from_const(1, 0),
-            2 => Self::from_const(1, 1),
-            3 => Self::from_const(2, 1),
-            4 | 5 => Self::from_const(2, 2),
-            6..=8 => Self::from_const(4, 2),
-            9..=11 => Self::from_const(6, 3),
-            _ => Self::from_const(8, 4),
+        let mut index = Self::STANDARD.len() - 1;
+        while index > 0 && Self::STANDARD[index].positions() > drives {
+            index -= 1;
         }
+        Self::STANDARD[index]
     }
 
-    /// Reduces k to fit the available drives. The tolerance is never reduced (invariant 9): if not even one data chunk fits,
+    /// Reduces k to fit the available drives, wherever they are. To choose the geometry of a stripe, use
+    /// [`crate::ClusterShape::fit`], which also considers their nodes and zones.
+    ///
+    /// The tolerance is never reduced (invariant 9): if not even one data chunk fits,
     /// returns `None` and the write must be rejected. An LRC first gets smaller local groups. If those would be too small, it
     /// becomes a Reed-Solomon code of the same tolerance. Its k is then kept below that of the narrowest LRC, so that repair sees
     /// a narrow stripe and widens it later.
-    pub const fn fit(self, available_drives: usize) -> Option<Self> {
+    pub const fn narrowed_to(self, available_drives: usize) -> Option<Self> {
         if available_drives >= self.positions() {
             return Some(self);
         }
@@ -294,9 +305,9 @@ mod tests {
         let standard = Geometry::standard_for(6);
         assert_eq!(standard.to_string(), "4+2");
         for (available_drives, fits) in [(7, "4+2"), (6, "4+2"), (5, "3+2"), (4, "2+2"), (3, "1+2")] {
-            assert_eq!(standard.fit(available_drives).unwrap().to_string(), fits);
+            assert_eq!(standard.narrowed_to(available_drives).unwrap().to_string(), fits);
         }
-        assert_eq!(standard.fit(2), None);
+        assert_eq!(standard.narrowed_to(2), None);
     }
 
     fn lrc() -> Geometry {
@@ -306,9 +317,9 @@ mod tests {
     #[test]
     fn fit_shrinks_local_groups_and_keeps_the_tolerance() {
         for (drives, fits) in [(16, "12+2+2"), (15, "10+2+2"), (14, "10+2+2"), (8, "4+2+2"), (7, "3+3"), (4, "1+3")] {
-            assert_eq!(lrc().fit(drives).unwrap().to_string(), fits);
+            assert_eq!(lrc().narrowed_to(drives).unwrap().to_string(), fits);
         }
-        assert_eq!(lrc().fit(3), None);
+        assert_eq!(lrc().narrowed_to(3), None);
     }
 
     #[test]

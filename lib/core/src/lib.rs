@@ -6,6 +6,7 @@
 //!
 //! - `ids`, [`names`]: identifiers; bucket names and object keys
 //! - [`geometry`], [`stripe`]: k+m, and the mapping of stripe offsets to chunks
+//! - [`domain`]: which geometry survives the loss of a node or a zone on given drives
 //! - [`ring`]: placement of chunks on drives
 //! - [`chunk`]: chunk headers and block checksums
 //! - [`chunk_store`], [`capacity`]: the interface to a local or remote drive, and its fullness
@@ -36,6 +37,7 @@ pub mod chunk_store;
 mod cipher;
 pub mod clock;
 mod debug;
+pub mod domain;
 pub mod entropy;
 pub mod fault;
 pub mod frames;
@@ -60,6 +62,7 @@ pub use chunk::{ChunkHeader, ChunkName, ChunkRecord, ChunkSlice};
 pub use chunk_store::{ChunkError, ChunkStore, Drives, FaultReporter};
 pub use cipher::DataKey;
 pub use clock::{Clock, MonotonicTime, WallTime};
+pub use domain::{ClusterShape, FailureDomain, Scheme};
 pub use entropy::Entropy;
 pub use geometry::Geometry;
 pub use ids::{

@@ -5,8 +5,8 @@
 //! share.
 //!
 //! Positions are spread over zones first, then nodes, then drives. The limit per zone, and within it per node, is the
-//! smallest that lets all positions be placed, which minimizes the effect of losing either. The limits are nested, so
-//! taking the first drives that fit is a greedy choice over a matroid: it always succeeds, and adding or removing one
+//! [smallest](ClusterShape::limits) that lets all positions be placed, which minimizes the effect of losing either. The limits
+//! are nested, so taking the first drives that fit is a greedy choice over a matroid: it always succeeds, and adding or removing one
 //! drive changes at most one drive of a stripe.
 //!
 //! ```text
@@ -22,8 +22,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::geometry::{Geometry, POSITIONS_MAX};
+use crate::domain::{ClusterShape, FailureDomain, Limits, Scheme};
+use crate::geometry::Geometry;
 use crate::ids::{DriveId, NodeId, StripeId};
+use crate::lock::RwLock;
 
 /// The number of ring points of a drive of average weight. A drive's share of the data deviates from its weight by about
 /// 1/sqrt(points), which is 3%. The points take 12 KiB of memory per drive.
@@ -54,7 +56,7 @@ pub struct TooFewDrives {
 ///
 /// Shares follow the weights unless a drive's fair share approaches one position per stripe. Regardless of weight, a
 /// drive holds at most one position of a stripe, and zones and nodes stay within their limits.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Ring {
     /// Sorted by id.
     drives: Vec<Member>,
@@ -63,8 +65,8 @@ pub struct Ring {
     /// Points in ascending order; `owners` holds the drive index of each.
     points: Vec<u64>,
     owners: Vec<u32>,
-    /// The limits when all drives are usable, indexed by the number of positions.
-    bounds: Vec<Bounds>,
+    /// Caches the limits of each geometry when all drives are usable.
+    limits: RwLock<BTreeMap<Geometry, Option<Limits>>>,
 }
 
 #[derive(Debug, Clone)]
@@ -72,13 +74,6 @@ struct Member {
     id: DriveId,
     node: u32,
     zone: u32,
-}
-
-/// The maximum number of a stripe's positions per zone and per node.
-#[derive(Debug, Clone, Copy)]
-struct Bounds {
-    zone: usize,
-    node: usize,
 }
 
 impl Ring {
@@ -116,11 +111,7 @@ impl Ring {
         points.sort_unstable();
         let zones = zones.len();
         let (points, owners) = points.into_iter().unzip();
-        let mut ring = Self { drives: members, node_zones, zones, points, owners, bounds: Vec::new() };
-        let all = vec![true; ring.drives.len()];
-        ring.bounds =
-            (0..=all.len().min(POSITIONS_MAX)).map(|positions| ring.tightest_bounds(&all, positions)).collect();
-        ring
+        Self { drives: members, node_zones, zones, points, owners, limits: RwLock::default() }
     }
 
     /// The number of usable drives.
@@ -128,39 +119,58 @@ impl Ring {
         self.drives.iter().filter(|drive| usable(drive.id)).count()
     }
 
-    /// Chooses a distinct drive for each position, spread as widely as the usable drives allow.
+    /// The usable drives, by node and zone.
+    pub fn shape(&self, usable: &dyn Fn(DriveId) -> bool) -> ClusterShape {
+        let mut node_drives = vec![0; self.node_zones.len()];
+        for drive in self.drives.iter().filter(|drive| usable(drive.id)) {
+            node_drives[drive.node as usize] += 1;
+        }
+        ClusterShape::new(self.node_zones.iter().zip(node_drives))
+    }
+
+    /// Chooses a distinct drive for each position, spread as widely as the usable drives allow. If they
+    /// [hold](ClusterShape::holds) the geometry for a failure domain, the [arranged](Self::arrange) stripe survives that domain.
     pub fn place(
         &self,
         stripe: StripeId,
-        positions: usize,
+        geometry: Geometry,
         usable: &dyn Fn(DriveId) -> bool,
     ) -> Result<Vec<DriveId>, TooFewDrives> {
         // Fast path: try the limits per zone and node that were computed for all drives. The usable drives cannot allow tighter
         // limits, so a placement within these is optimal. This calls `usable` only for the drives that the walk visits.
-        if let Some(bounds) = self.bounds.get(positions) {
+        if let Some(limits) = self.limits_of_all(geometry) {
+            let positions = geometry.positions();
             let walk = self.walk(stripe).take(positions * STEPS_PER_POSITION);
-            if let Some(placed) = self.select(walk, positions, *bounds, |owner| usable(self.drives[owner].id)) {
+            if let Some(placed) = self.select(walk, positions, limits, |owner| usable(self.drives[owner].id)) {
                 return Ok(placed);
             }
         }
-        self.place_exhaustive(stripe, positions, usable)
+        self.place_exhaustive(stripe, geometry, usable)
+    }
+
+    fn limits_of_all(&self, geometry: Geometry) -> Option<Limits> {
+        if let Some(limits) = self.limits.read().get(&geometry) {
+            return *limits;
+        }
+        let limits = self.shape(&|_| true).limits(geometry);
+        self.limits.write().insert(geometry, limits);
+        limits
     }
 
     /// Slow path: checks every drive and computes the limits for the usable ones.
     fn place_exhaustive(
         &self,
         stripe: StripeId,
-        positions: usize,
+        geometry: Geometry,
         usable: &dyn Fn(DriveId) -> bool,
     ) -> Result<Vec<DriveId>, TooFewDrives> {
+        // Call `usable` once for each drive, because its result may change.
         let free: Vec<bool> = self.drives.iter().map(|drive| usable(drive.id)).collect();
-        let count = free.iter().filter(|&&free| free).count();
-        if count < positions {
-            return Err(TooFewDrives { wanted: positions, usable: count });
-        }
-        let placed =
-            self.select(self.walk(stripe), positions, self.tightest_bounds(&free, positions), |owner| free[owner]);
-        Ok(placed.expect("the bounds were chosen so that every position finds a drive"))
+        let shape = self.shape(&|drive| self.index_of(drive).is_some_and(|index| free[index]));
+        let wanted = geometry.positions();
+        let limits = shape.limits(geometry).ok_or(TooFewDrives { wanted, usable: shape.drives() })?;
+        let placed = self.select(self.walk(stripe), wanted, limits, |owner| free[owner]);
+        Ok(placed.expect("the limits were chosen so that every position finds a drive"))
     }
 
     /// Takes the first usable drives on the walk that stay within the limits, or returns `None` if there are too few.
@@ -168,7 +178,7 @@ impl Ring {
         &self,
         mut walk: impl Iterator<Item = usize>,
         positions: usize,
-        bounds: Bounds,
+        limits: Limits,
         free: impl Fn(usize) -> bool,
     ) -> Option<Vec<DriveId>> {
         let mut selected: Vec<&Member> = Vec::with_capacity(positions);
@@ -181,7 +191,7 @@ impl Ring {
                 on_node += usize::from(other.node == drive.node);
                 taken |= other.id == drive.id;
             }
-            if !taken && in_zone < bounds.zone && on_node < bounds.node && free(owner) {
+            if !taken && in_zone < limits.zone && on_node < limits.node && free(owner) {
                 selected.push(drive);
             }
         }
@@ -207,7 +217,8 @@ impl Ring {
     }
 
     /// Chooses a drive for `position` of a stripe whose other positions are on `taken`, preferring the zone and then the
-    /// node whose loss would leave the largest margin. Returns `None` if no other drive is usable.
+    /// node whose loss would leave the largest margin. A node whose loss the stripe would not survive comes last, whatever its
+    /// zone. Returns `None` if no other drive is usable.
     pub fn next(
         &self,
         stripe: StripeId,
@@ -228,7 +239,9 @@ impl Ring {
         }
         let cost_of = |drive: &Member| {
             let free = usable(drive.id) && taken.iter().all(|&(_, other)| other != drive.id);
-            free.then(|| (zones[drive.zone as usize], nodes[drive.node as usize]))
+            let (of_zone, of_node) = (zones[drive.zone as usize], nodes[drive.node as usize]);
+            let node_is_fatal = of_node.0 > 0;
+            free.then_some((node_is_fatal, of_zone, of_node))
         };
         let costs: Vec<_> = self.drives.iter().map(cost_of).collect();
         let least = costs.iter().flatten().min().copied()?;
@@ -242,6 +255,22 @@ impl Ring {
         self.by_domain((0..).zip(drives.iter().copied())).map(|domains| domains.into_values().map(excess).sum())
     }
 
+    /// Whether the stripe stays within the scheme's limit in the failure domain of `drive`, if that receives `position`. The other
+    /// positions are on `taken`.
+    pub fn admits(&self, scheme: Scheme, position: u8, drive: DriveId, taken: &[(u8, DriveId)]) -> bool {
+        let domain_of = |drive: DriveId| {
+            let member = self.member(drive)?;
+            match scheme.domain {
+                FailureDomain::Drive => None,
+                FailureDomain::Node => Some(member.node),
+                FailureDomain::Zone => Some(member.zone),
+            }
+        };
+        let Some(domain) = domain_of(drive) else { return true };
+        let held = taken.iter().filter(|(_, other)| domain_of(*other) == Some(domain)).map(|(at, _)| *at);
+        scheme.geometry.is_decodable(held.chain([position]))
+    }
+
     /// The positions in each zone and on each node. Drives that are no longer on the ring do not count.
     fn by_domain(&self, placed: impl Iterator<Item = (u8, DriveId)>) -> [BTreeMap<u32, Vec<u8>>; 2] {
         let [mut zones, mut nodes]: [BTreeMap<u32, Vec<u8>>; 2] = Default::default();
@@ -253,7 +282,11 @@ impl Ring {
     }
 
     fn member(&self, drive: DriveId) -> Option<&Member> {
-        self.drives.binary_search_by_key(&drive, |member| member.id).ok().map(|at| &self.drives[at])
+        self.index_of(drive).map(|index| &self.drives[index])
+    }
+
+    fn index_of(&self, drive: DriveId) -> Option<usize> {
+        self.drives.binary_search_by_key(&drive, |member| member.id).ok()
     }
 
     /// The owners of all points in ring order, starting at the stripe's point.
@@ -263,27 +296,6 @@ impl Ring {
         let start = self.points.partition_point(|&point| point < u64::from_be_bytes([a, b, c, d, e, f, g, h]));
         let (before, after) = self.owners.split_at(start);
         after.iter().chain(before).map(|&owner| owner as usize)
-    }
-
-    /// The smallest limits, per zone and then per node, that fit all positions.
-    fn tightest_bounds(&self, free: &[bool], positions: usize) -> Bounds {
-        let mut node_drives = vec![0usize; self.node_zones.len()];
-        for (drive, _) in self.drives.iter().zip(free).filter(|(_, free)| **free) {
-            node_drives[drive.node as usize] += 1;
-        }
-        let capacity = |zone_bound: usize, node_bound: usize| -> usize {
-            let mut zones = vec![0usize; self.zones];
-            for (drives, &zone) in node_drives.iter().zip(&self.node_zones) {
-                zones[zone as usize] += node_bound.min(*drives);
-            }
-            zones.into_iter().map(|drives| zone_bound.min(drives)).sum()
-        };
-        let least = |fits: &dyn Fn(usize) -> bool| {
-            (0..=positions).find(|&bound| fits(bound)).expect("a limit equal to the number of positions always fits")
-        };
-        let zone = least(&|bound| capacity(bound, positions) >= positions);
-        let node = least(&|bound| capacity(zone, bound) >= positions);
-        Bounds { zone, node }
     }
 }
 

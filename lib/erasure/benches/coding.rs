@@ -136,7 +136,7 @@ fn reading(c: &mut Criterion) {
     let (memory, pool, faults) = (MemoryDrives::new(6), CodingPool::inline(), Arc::new(FaultLog::default()));
     let stripe = builder(&[seeded_bytes(1, 16 * MIB)], LARGE_BLOCK_BYTES).build();
     let writer = StripeWriter::new(memory.drives.clone(), pool.clone());
-    let targets = Targets { ring: &memory.ring, usable: &|_| true };
+    let targets = Targets { ring: &memory.ring, domain: cairn_core::FailureDomain::Drive, usable: &|_| true };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime starts");
     let written = runtime
         .block_on(writer.write(&stripe, targets, &mut || memory.next_write_id()))
@@ -172,7 +172,7 @@ fn placing(c: &mut Criterion) {
             b.iter(|| {
                 counter += 1;
                 let stripe = StripeId(WriteId { session: SessionId(1), counter });
-                black_box(ring.place(stripe, 6, &|_| true))
+                black_box(ring.place(stripe, cairn_core::Geometry::standard_for(6), &|_| true))
             });
         });
     }

@@ -3,7 +3,7 @@
 //! All k+m chunks are written concurrently, and the write completes when all are durable. Data is thus synced before
 //! the metadata refers to it (invariant 4), and a write keeps its full parity while drives are down (invariant 9). A
 //! drive that fails or [times out](WriteState::put_timeout) is replaced by the next one on the ring. The replacement
-//! uses a new write id, because the first attempt may have left a chunk behind (invariant 5).
+//! stays within the stripe's limit for a node or zone. It uses a new write id, because the first attempt may have left a chunk behind (invariant 5).
 //!
 //! The caller receives every name under which a chunk may exist, and condemns those that it does not commit (invariant
 //! 7). If the future is dropped, the reconciliation scan finds the orphans.
@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use cairn_core::chunk::ChunkName;
 use cairn_core::spans::{self, ChunkAccess, Step};
-use cairn_core::{ChunkError, ChunkRecord, ChunkStore, DriveId, Drives, Ring, StripeId, WriteId};
+use cairn_core::{
+    ChunkError, ChunkRecord, ChunkStore, DriveId, Drives, FailureDomain, Ring, Scheme, StripeId, WriteId,
+};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -42,6 +44,8 @@ const PUT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy)]
 pub struct Targets<'a> {
     pub ring: &'a Ring,
+    /// The failure domain that the stripe must survive. The usable drives must hold its geometry for that domain.
+    pub domain: FailureDomain,
     /// Whether a drive is active in the log and not known to be suspect or full.
     pub usable: &'a (dyn Fn(DriveId) -> bool + Sync),
 }
@@ -72,7 +76,7 @@ pub struct WrittenStripe {
 
 #[derive(Debug, thiserror::Error)]
 pub enum WriteStripeError {
-    /// Too few drives accepted a chunk. Rebuild the stripe with a geometry that [fits](cairn_core::Geometry::fit) the
+    /// Too few drives accepted a chunk. Rebuild the stripe with a geometry that [fits](cairn_core::ClusterShape::fit) the
     /// remaining drives, or reject the write if none does. In both cases, condemn the attempts.
     #[error("{stripe} requires {wanted} drives, but only {usable} are usable: {}", format_faults(faults))]
     TooFewDrives {
@@ -148,7 +152,7 @@ impl StripeWriter {
         next_write_id: &mut (dyn FnMut() -> WriteId + Send),
     ) -> Result<WrittenStripe, WriteStripeError> {
         let wanted = encoded.shape.geometry.positions();
-        let chosen = targets.ring.place(encoded.id, wanted, targets.usable).map_err(|few| {
+        let chosen = targets.ring.place(encoded.id, encoded.shape.geometry, targets.usable).map_err(|few| {
             let (attempts, faults) = (Vec::new(), Vec::new());
             WriteStripeError::TooFewDrives { stripe: encoded.id, wanted, usable: few.usable, attempts, faults }
         })?;
@@ -285,10 +289,12 @@ impl<'a> WriteState<'a> {
             return;
         }
         let taken: Vec<_> = (0..).zip(&self.places).filter_map(|(at, place)| Some((at, (*place)?.drive))).collect();
-        let (Targets { ring, usable }, pending) = (self.targets, self.writer.stragglers.pending());
-        match ring.next(self.encoded.id, self.encoded.shape.geometry, position, &taken, &|drive| {
-            usable(drive) && !self.failed.contains(&drive) && !pending.contains(&drive)
-        }) {
+        let (Targets { ring, domain, usable }, pending) = (self.targets, self.writer.stragglers.pending());
+        let scheme = Scheme { geometry: self.encoded.shape.geometry, domain };
+        let is_free = |drive| usable(drive) && !self.failed.contains(&drive) && !pending.contains(&drive);
+        let next = ring.next(self.encoded.id, scheme.geometry, position, &taken, &is_free);
+        // If even the best drive exceeds the limit, the caller must write a narrower stripe.
+        match next.filter(|&drive| ring.admits(scheme, position, drive, &taken)) {
             Some(drive) => {
                 let write = (self.next_write_id)();
                 self.assign(Put { position, place: ChunkLocation { drive, write } });
@@ -307,7 +313,7 @@ impl<'a> WriteState<'a> {
         let is_late =
             |drive| pending.contains(&drive) || self.in_flight.iter().any(|(put, _)| put.place.drive == drive);
         let is_remaining = |drive| (self.targets.usable)(drive) && !self.failed.contains(&drive) && !is_late(drive);
-        match geometry.fit(self.targets.ring.count(&is_remaining)) {
+        match self.targets.ring.shape(&is_remaining).fit_or_lower(Scheme { geometry, domain: self.targets.domain }) {
             Some(_) => (PUT_TIMEOUT_FACTOR * slowest).clamp(PUT_TIMEOUT_MIN, PUT_TIMEOUT_MAX),
             None => PUT_TIMEOUT_MAX,
         }

@@ -98,6 +98,9 @@ impl Describer<'_> {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn profile(self, change: &ProfileChange) -> Option<String> {
         Some(match change {
+            ProfileChange::Put { class, geometry, domain: Some(domain), .. } => {
+                format!("gave storage class {} the geometry {geometry} and the failure domain {domain}", quote(class))
+            }
             ProfileChange::Put { class, geometry, .. } => {
                 format!("gave storage class {} the geometry {geometry}", quote(class))
             }

@@ -215,7 +215,7 @@ fn execute(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &Op
         Operation::RemoveNode(node) => member::remove_node(rows, context, *node),
         Operation::RecordTakeover(stamps) => takeover::record(rows, stamps),
         Operation::SetLeaderZone(zone) => member::set_leader_zone(rows, zone.clone()),
-        Operation::SetZone(node, zone) => member::set_zone(rows, *node, zone),
+        Operation::SetZone(node, zone) => member::set_zone(rows, context, *node, zone),
         Operation::SetLocation(location) => topology::set_location(rows, location),
         Operation::AbandonDrive(drive, since) => topology::abandon_drive(rows, context, *drive, *since),
         Operation::ReportFull(node, full) => capacity::report(rows, *node, *full),

@@ -12,9 +12,11 @@ use crate::row::{read_cbor, write_cbor};
 use crate::rows::trail::Note;
 
 /// The newest state machine version that this release supports.
-pub const STATE_MACHINE_VERSION: u8 = RELEASE_0_4_VERSION;
-/// The oldest state machine version that this release can apply: that of the previous release (ADR 0140).
+pub const STATE_MACHINE_VERSION: u8 = RELEASE_0_5_VERSION;
+/// The oldest state machine version that this release can apply (ADR 0140).
 pub const STATE_MACHINE_VERSION_MIN: u8 = RELEASE_0_3_VERSION;
+/// The state machine version of release 0.5.0, which is not released yet.
+pub const RELEASE_0_5_VERSION: u8 = 14;
 /// The state machine version of release 0.4.0. It is frozen: a change of behavior or format needs a new version.
 pub const RELEASE_0_4_VERSION: u8 = 13;
 /// The state machine version of release 0.3.0.

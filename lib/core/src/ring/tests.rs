@@ -23,6 +23,11 @@ fn machine(drives: u64) -> Ring {
     Ring::new((0..drives).map(|number| drive(number, 1, "", 100)))
 }
 
+/// A geometry of this width without parity, for which only the spread decides.
+fn width(positions: usize) -> Geometry {
+    Geometry::new(positions as u8, 0).unwrap()
+}
+
 fn any(_: DriveId) -> bool {
     true
 }
@@ -33,7 +38,7 @@ fn drive_order_does_not_matter() {
     let forward = Ring::new(drives.clone());
     let backward = Ring::new(drives.into_iter().rev());
     for counter in 0..500 {
-        assert_eq!(forward.place(stripe(counter), 6, &any), backward.place(stripe(counter), 6, &any));
+        assert_eq!(forward.place(stripe(counter), width(6), &any), backward.place(stripe(counter), width(6), &any));
     }
 }
 
@@ -42,7 +47,7 @@ fn placement_is_stable_across_releases() {
     // A different placement would lose no data, but would make rebalancing move everything after an upgrade.
     let ring = machine(6);
     let numbers = |counter| -> Vec<u64> {
-        let placed = ring.place(stripe(counter), 6, &any).unwrap();
+        let placed = ring.place(stripe(counter), width(6), &any).unwrap();
         placed.iter().map(|id| (0..6).find(|&n| drive_id(n) == *id).unwrap()).collect()
     };
     assert_eq!([numbers(0), numbers(1), numbers(2)], KNOWN);
@@ -60,7 +65,7 @@ fn shares_follow_the_weights() {
         let stripes = 3_000 * drives / positions as u64;
         let mut taken = BTreeMap::new();
         for counter in 0..stripes {
-            for id in ring.place(stripe(counter), positions, &any).unwrap() {
+            for id in ring.place(stripe(counter), width(positions), &any).unwrap() {
                 *taken.entry(id).or_insert(0u64) += 1;
             }
         }
@@ -78,8 +83,10 @@ fn moved(before: &Ring, after: &Ring, positions: usize) -> f64 {
     const STRIPES: u64 = 10_000;
     let mut moved = 0;
     for counter in 0..STRIPES {
-        let before: BTreeSet<DriveId> = before.place(stripe(counter), positions, &any).unwrap().into_iter().collect();
-        let after: BTreeSet<DriveId> = after.place(stripe(counter), positions, &any).unwrap().into_iter().collect();
+        let before: BTreeSet<DriveId> =
+            before.place(stripe(counter), width(positions), &any).unwrap().into_iter().collect();
+        let after: BTreeSet<DriveId> =
+            after.place(stripe(counter), width(positions), &any).unwrap().into_iter().collect();
         let exchanged = after.difference(&before).count();
         assert!(exchanged <= 1, "adding a drive changes at most one drive per stripe");
         moved += exchanged;
@@ -122,11 +129,11 @@ fn positions_spread_over_zones_then_nodes_then_drives() {
     let names = ["a", "b", "c"];
     let ring = Ring::new((0..24).map(|n| drive(n, node(n), names[zone(n) as usize], 100)));
     for counter in 0..1_000 {
-        let placed = ring.place(stripe(counter), 6, &any).unwrap();
+        let placed = ring.place(stripe(counter), width(6), &any).unwrap();
         assert_eq!(placed.iter().collect::<BTreeSet<_>>().len(), 6, "distinct");
         assert_eq!(most_on_one(&placed, zone), 2);
         assert_eq!(most_on_one(&placed, node), 1);
-        let placed = ring.place(stripe(counter), 12, &any).unwrap();
+        let placed = ring.place(stripe(counter), width(12), &any).unwrap();
         assert_eq!((most_on_one(&placed, zone), most_on_one(&placed, node)), (4, 2));
     }
 }
@@ -136,12 +143,12 @@ fn unbalanced_topology_is_usable() {
     // One node has five drives and the other has one. A 4+2 stripe needs all six, so five chunks must share a node.
     let node = |n: u64| u64::from(n == 5);
     let ring = Ring::new((0..6).map(|n| drive(n, node(n), "", 100)));
-    let placed = ring.place(stripe(1), 6, &any).unwrap();
+    let placed = ring.place(stripe(1), width(6), &any).unwrap();
     assert_eq!(placed.iter().collect::<BTreeSet<_>>().len(), 6);
     assert_eq!(most_on_one(&placed, node), 5);
     // With fewer positions, the small node always receives one.
     for counter in 0..200 {
-        assert_eq!(most_on_one(&ring.place(stripe(counter), 3, &any).unwrap(), node), 2);
+        assert_eq!(most_on_one(&ring.place(stripe(counter), width(3), &any).unwrap(), node), 2);
     }
 }
 
@@ -150,19 +157,19 @@ fn unusable_drives_are_skipped() {
     let ring = machine(7);
     for counter in 0..200 {
         let down = drive_id(counter % 7);
-        let placed = ring.place(stripe(counter), 6, &|id| id != down).unwrap();
+        let placed = ring.place(stripe(counter), width(6), &|id| id != down).unwrap();
         assert!(!placed.contains(&down));
-        let healthy = ring.place(stripe(counter), 6, &any).unwrap();
+        let healthy = ring.place(stripe(counter), width(6), &any).unwrap();
         let kept = healthy.iter().filter(|id| placed.contains(id)).count();
         assert!(kept >= 5, "only what was on the lost drive goes elsewhere");
     }
     assert_eq!(
-        ring.place(stripe(0), 6, &|id| id.0 > drive_id(2).0).unwrap_err().wanted,
+        ring.place(stripe(0), width(6), &|id| id.0 > drive_id(2).0).unwrap_err().wanted,
         6,
         "too few drives are an error and not fewer positions"
     );
-    assert!(Ring::new([]).place(stripe(0), 1, &any).is_err());
-    assert!(Ring::new([drive(1, 1, "", 0)]).place(stripe(0), 1, &any).is_err(), "weight 0 takes nothing");
+    assert!(Ring::new([]).place(stripe(0), width(1), &any).is_err());
+    assert!(Ring::new([drive(1, 1, "", 0)]).place(stripe(0), width(1), &any).is_err(), "weight 0 takes nothing");
 }
 
 #[test]
@@ -180,9 +187,12 @@ fn fast_path_matches_exhaustive_placement() {
         let down: BTreeSet<DriveId> = (0..below(drives)).map(|_| drive_id(below(drives))).collect();
         let down = if below(2) == 0 { BTreeSet::new() } else { down };
         for counter in 0..20 {
-            let (positions, usable) = (below(drives + 2) as usize, |id: DriveId| !down.contains(&id));
-            let found = ring.place(stripe(counter), positions, &usable);
-            assert_eq!(found, ring.place_exhaustive(stripe(counter), positions, &usable), "{positions} of {drives}");
+            let positions = 1 + below((drives + 1).min(32));
+            let parity = below(positions);
+            let geometry = Geometry::new((positions - parity) as u8, parity as u8).unwrap();
+            let usable = |id: DriveId| !down.contains(&id);
+            let found = ring.place(stripe(counter), geometry, &usable);
+            assert_eq!(found, ring.place_exhaustive(stripe(counter), geometry, &usable), "{geometry} on {drives}");
             *(if found.is_ok() { &mut placed } else { &mut rejected }) += 1;
         }
     }
@@ -198,7 +208,7 @@ fn fast_path_checks_few_drives() {
             checks.set(checks.get() + 1);
             id != drive_id(counter)
         };
-        ring.place(stripe(counter), 12, &usable).unwrap();
+        ring.place(stripe(counter), width(12), &usable).unwrap();
     }
     assert!(checks.get() < 100 * 20, "{} checks", checks.get());
 }
@@ -208,7 +218,7 @@ fn a_substitute_keeps_the_spread() {
     let node = |n: u64| n / 2;
     let ring = Ring::new((0..8).map(|n| drive(n, node(n), "", 100)));
     for counter in 0..200 {
-        let mut placed = ring.place(stripe(counter), 4, &any).unwrap();
+        let mut placed = ring.place(stripe(counter), width(4), &any).unwrap();
         let failed = placed.swap_remove((counter % 4) as usize);
         let taken: Vec<_> = (0..).zip(placed.clone()).collect();
         let substitute = ring.next(stripe(counter), Geometry::standard_for(4), 3, &taken, &|id| id != failed).unwrap();
@@ -231,7 +241,7 @@ fn local_groups_are_spread_over_zones_and_nodes() {
     };
     let mut unarranged = 0;
     for counter in 0..200 {
-        let chosen = ring.place(stripe(counter), 16, &any).unwrap();
+        let chosen = ring.place(stripe(counter), geometry, &any).unwrap();
         unarranged += survived(&chosen, 8);
         let mut placed = ring.arrange(geometry, chosen);
         assert_eq!((survived(&placed, 8), survived(&placed, 4)), (1, 2), "stripe {counter}");
@@ -248,4 +258,42 @@ fn local_groups_are_spread_over_zones_and_nodes() {
         }
     }
     assert!(unarranged < 200, "the order of the walk alone is not enough");
+}
+
+/// Uses only `Geometry::is_decodable` to judge the result.
+#[test]
+fn placed_stripe_survives_the_domain_that_it_was_fitted_for() {
+    let random = SeededEntropy::new(134);
+    let below = |bound: u64| random.next_u64() % bound;
+    let mut narrowed = 0;
+    for counter in 0..300 {
+        let mut drives = Vec::new();
+        for node in 0..2 + below(6) {
+            let zone = ["a", "b", "c"][below(3) as usize];
+            for _ in 0..1 + below(8) {
+                drives.push(drive(drives.len() as u64, node, zone, [10, 100, 300][below(3) as usize]));
+            }
+        }
+        let ring = Ring::new(drives.clone());
+        let down = NodeId(below(12));
+        let of = |id: DriveId| drives.iter().find(|drive| drive.drive == id).unwrap();
+        let usable = |id: DriveId| of(id).node != down;
+        for geometry in ["1+1", "2+1", "4+2", "8+4", "12+2", "6+2+1", "12+2+2", "9+3+2"] {
+            for domain in [FailureDomain::Node, FailureDomain::Zone] {
+                let wanted = Scheme { geometry: geometry.parse().unwrap(), domain };
+                let Some(Scheme { geometry, .. }) = ring.shape(&usable).fit(wanted) else { continue };
+                narrowed += usize::from(geometry != wanted.geometry);
+                let placed = ring.arrange(geometry, ring.place(stripe(counter), geometry, &usable).unwrap());
+                for failed in &drives {
+                    let is_lost = |id: DriveId| match domain {
+                        FailureDomain::Zone => of(id).zone == failed.zone,
+                        _ => of(id).node == failed.node,
+                    };
+                    let lost = (0..).zip(&placed).filter(|(_, id)| is_lost(**id)).map(|(position, _)| position);
+                    assert!(geometry.is_decodable(lost), "{geometry} for a {domain} on {drives:?}");
+                }
+            }
+        }
+    }
+    assert!(narrowed > 500, "{narrowed}");
 }

@@ -50,7 +50,7 @@ impl Fixture {
         }
         let encoded = builder.build_on(&pool).await;
         let writer = StripeWriter::new(memory.drives.clone(), pool.clone());
-        let targets = Targets { ring: &memory.ring, usable: &|_| true };
+        let targets = Targets { ring: &memory.ring, domain: cairn_core::FailureDomain::Drive, usable: &|_| true };
         let places = writer.write(&encoded, targets, &mut || memory.next_write_id()).await.unwrap().places;
         let faults = Arc::new(FaultLog::default());
         let reader = StripeReader::new(memory.drives.clone(), pool, faults.clone());

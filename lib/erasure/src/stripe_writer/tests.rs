@@ -30,7 +30,7 @@ fn writer(memory: &MemoryDrives) -> StripeWriter {
 }
 
 async fn write(memory: &MemoryDrives, encoded: &EncodedStripe) -> Result<WrittenStripe, WriteStripeError> {
-    let targets = Targets { ring: &memory.ring, usable: &|_| true };
+    let targets = Targets { ring: &memory.ring, domain: cairn_core::FailureDomain::Drive, usable: &|_| true };
     writer(memory).write(encoded, targets, &mut || memory.next_write_id()).await
 }
 
@@ -63,7 +63,7 @@ async fn chunks_go_to_drives_chosen_by_ring() {
     let encoded_stripe = encoded(&memory, "4+2", 50_000);
     let written = write(&memory, &encoded_stripe).await.unwrap();
     let drives: Vec<DriveId> = written.places.positions.iter().map(|place| place.drive).collect();
-    assert_eq!(drives, memory.ring.place(encoded_stripe.id, 6, &|_| true).unwrap());
+    assert_eq!(drives, memory.ring.place(encoded_stripe.id, encoded_stripe.shape.geometry, &|_| true).unwrap());
     assert!(written.places.positions.iter().all(|place| place.write == encoded_stripe.id.0));
     assert!(written.orphans.is_empty() && written.faults.is_empty());
     assert_all_chunks_accounted_for(&memory, &written);
@@ -76,7 +76,7 @@ async fn failed_drives_are_replaced_with_new_write_ids() {
     for fault in [Unavailable, LosesReplies, Full, ReadOnly, Busy] {
         let memory = MemoryDrives::new(8);
         let encoded_stripe = encoded(&memory, "4+2", 70_000);
-        let chosen = memory.ring.place(encoded_stripe.id, 6, &|_| true).unwrap();
+        let chosen = memory.ring.place(encoded_stripe.id, encoded_stripe.shape.geometry, &|_| true).unwrap();
         memory.drive(chosen[1]).set_fault(fault);
         memory.drive(chosen[5]).set_fault(fault);
         let written = write(&memory, &encoded_stripe).await.unwrap();
@@ -103,7 +103,7 @@ async fn failed_drives_are_replaced_with_new_write_ids() {
 async fn disconnected_drive_leaves_no_orphan() {
     let memory = MemoryDrives::new(4);
     let encoded_stripe = encoded(&memory, "2+1", 1_000);
-    let chosen = memory.ring.place(encoded_stripe.id, 3, &|_| true).unwrap();
+    let chosen = memory.ring.place(encoded_stripe.id, encoded_stripe.shape.geometry, &|_| true).unwrap();
     memory.drives.remove(chosen[0]);
     let written = write(&memory, &encoded_stripe).await.unwrap();
     assert_eq!((written.orphans.len(), written.faults.len()), (0, 1));
@@ -128,7 +128,7 @@ async fn too_few_drives_error_lists_attempts() {
         }
     }
     // A narrower stripe can be written.
-    let geometry = encoded_stripe.shape.geometry.fit(usable).unwrap();
+    let geometry = encoded_stripe.shape.geometry.narrowed_to(usable).unwrap();
     assert_eq!(geometry.to_string(), "3+2");
     let smaller = self::encoded(&memory, "3+2", 30_000);
     let written = write(&memory, &smaller).await.unwrap();
@@ -139,13 +139,15 @@ async fn too_few_drives_error_lists_attempts() {
 async fn only_usable_drives_are_written_to() {
     let memory = MemoryDrives::new(5);
     let encoded_stripe = encoded(&memory, "2+1", 100);
-    let avoid = memory.ring.place(encoded_stripe.id, 3, &|_| true).unwrap()[2];
+    let avoid = memory.ring.place(encoded_stripe.id, encoded_stripe.shape.geometry, &|_| true).unwrap()[2];
     let writer = writer(&memory);
-    let targets = Targets { ring: &memory.ring, usable: &|drive| drive != avoid };
+    let targets =
+        Targets { ring: &memory.ring, domain: cairn_core::FailureDomain::Drive, usable: &|drive| drive != avoid };
     let written = writer.write(&encoded_stripe, targets, &mut || memory.next_write_id()).await.unwrap();
     assert!(memory.drive(avoid).names().is_empty());
     assert!(written.orphans.is_empty() && written.faults.is_empty());
-    let targets = Targets { ring: &memory.ring, usable: &|drive| drive.0 < 3 };
+    let targets =
+        Targets { ring: &memory.ring, domain: cairn_core::FailureDomain::Drive, usable: &|drive| drive.0 < 3 };
     let error = writer.write(&encoded_stripe, targets, &mut || memory.next_write_id()).await.unwrap_err();
     assert!(matches!(error, WriteStripeError::TooFewDrives { wanted: 3, usable: 2, .. }));
 }
@@ -158,10 +160,11 @@ async fn write_with_hanging_drives(
     hanging: usize,
 ) -> (Result<WrittenStripe, WriteStripeError>, Duration, BTreeSet<DriveId>) {
     let encoded_stripe = encoded(memory, geometry, 30_000);
-    let chosen = memory.ring.place(encoded_stripe.id, encoded_stripe.shape.geometry.positions(), &|_| true).unwrap();
+    let chosen = memory.ring.place(encoded_stripe.id, encoded_stripe.shape.geometry, &|_| true).unwrap();
     let hanging: BTreeSet<DriveId> = chosen.into_iter().take(hanging).collect();
     hanging.iter().for_each(|drive| memory.drive(*drive).set_fault(DriveFault::Holding));
-    let (targets, started) = (Targets { ring: &memory.ring, usable: &|_| true }, Instant::now());
+    let (targets, started) =
+        (Targets { ring: &memory.ring, domain: cairn_core::FailureDomain::Drive, usable: &|_| true }, Instant::now());
     let written = timeout_at(
         started + 2 * PUT_TIMEOUT_MAX,
         writer.write(&encoded_stripe, targets, &mut || memory.next_write_id()),
@@ -230,7 +233,7 @@ fn write_future_is_send() {
     let memory = MemoryDrives::new(3);
     let encoded_stripe = encoded(&memory, "2+1", 100);
     let (writer, usable) = (writer(&memory), |_| true);
-    let targets = Targets { ring: &memory.ring, usable: &usable };
+    let targets = Targets { ring: &memory.ring, domain: cairn_core::FailureDomain::Drive, usable: &usable };
     let mut fresh = || memory.next_write_id();
     assert_send(&writer.write(&encoded_stripe, targets, &mut fresh));
 }

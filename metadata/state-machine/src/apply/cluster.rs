@@ -1,11 +1,12 @@
 //! Cluster bootstrap, state machine upgrades, and the salt of temporary credentials.
 
+use cairn_core::FailureDomain;
 use minicbor::bytes::ByteArray;
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{identity, topology};
-use crate::batch::RELEASE_0_4_VERSION;
+use crate::apply::{identity, profile, topology};
+use crate::batch::{RELEASE_0_4_VERSION, RELEASE_0_5_VERSION};
 use crate::operation::Operation;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::cluster::{ClusterRow, CredentialSalt};
@@ -24,7 +25,9 @@ pub(crate) fn bootstrap(
     if rows.get::<ClusterRow>(&())?.is_some() {
         return Err(Rejection::AlreadyBootstrapped.into());
     }
-    if drives.is_empty() {
+    // From version 14, a voter without chunks can found a cluster.
+    let has_domains = context.machine_version >= RELEASE_0_5_VERSION;
+    if drives.is_empty() && !has_domains {
         return Err(malformed("a cluster needs at least one drive"));
     }
     if zone.len() > topology::NAME_BYTES_MAX {
@@ -56,10 +59,8 @@ pub(crate) fn bootstrap(
     )?;
     rows.put(voter, topology::NO_CHECKPOINT)?;
     topology::add_drives(rows, context, *node, drives)?;
-    rows.put(
-        &ProfileId::STANDARD,
-        ProfileRow { class: "STANDARD".into(), geometry: *standard, drive_class: None, remote: None },
-    )?;
+    let domain = has_domains.then_some(FailureDomain::Drive);
+    rows.put(&ProfileId::STANDARD, ProfileRow { domain, ..ProfileRow::new("STANDARD", *standard) })?;
     identity::create_default_account(rows, context)?;
     identity::put_root_key(rows, context, access_key, encrypted_secret)
 }
@@ -72,6 +73,9 @@ pub(crate) fn upgrade(rows: &mut Transaction<'_>, context: &Context<'_>, to: u8)
     }
     let row = (*rows.require::<ClusterRow>(&())?).clone();
     if row.machine_version < to {
+        if row.machine_version < RELEASE_0_5_VERSION && to >= RELEASE_0_5_VERSION {
+            profile::infer_domains(rows)?;
+        }
         let reaches_13 = row.machine_version < RELEASE_0_4_VERSION && to >= RELEASE_0_4_VERSION;
         let upgraded_to_13 = if reaches_13 { Some(context.version()) } else { row.upgraded_to_13 };
         rows.put(&(), ClusterRow { machine_version: to, upgraded_to_13, ..row })?;

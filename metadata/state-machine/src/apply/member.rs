@@ -23,6 +23,7 @@ use crate::apply::topology::{
     DRIVES_MAX, NAME_BYTES_MAX, NO_CHECKPOINT, adapting_standard, add_drives, set_drive_state,
 };
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::batch::RELEASE_0_5_VERSION;
 use crate::operation::NewDrive;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -39,32 +40,49 @@ pub(crate) fn register_node(
     if zone.len() > NAME_BYTES_MAX {
         return Err(malformed("the zone name is too long"));
     }
-    if rows.get::<NodeRow>(&node)?.is_none() {
-        // Voters are found by scanning the node table, so one operation must be able to read all of it.
-        if rows.first::<NodeRow>(&[Table::Node as u8], DRIVES_MAX)?.len() >= DRIVES_MAX {
-            return Err(Rejection::TooLarge.into());
-        }
-        let row = NodeRow {
-            zone: zone.to_owned(),
-            joined: context.time,
-            voter: None,
-            no_vote_since: None,
-            address: None,
-            name: None,
-        };
-        rows.put(&node, row)?;
-    }
-    adapting_standard(rows, |rows| add_drives(rows, context, node, drives))?;
+    adapting_standard(rows, context, |rows| {
+        add_node(rows, context, node, zone)?;
+        add_drives(rows, context, node, drives)
+    })?;
     Ok(Outcome::Done)
 }
 
-/// Existing data is not moved. The new zone affects new writes and rebalancing.
-pub(crate) fn set_zone(rows: &mut Transaction<'_>, node: NodeId, zone: &str) -> Result<Outcome, Stop> {
+/// Does nothing if the node is known.
+fn add_node(rows: &mut Transaction<'_>, context: &Context<'_>, node: NodeId, zone: &str) -> Result<(), Stop> {
+    if rows.get::<NodeRow>(&node)?.is_some() {
+        return Ok(());
+    }
+    // Voters are found by scanning the node table, so one operation must be able to read all of it.
+    if rows.first::<NodeRow>(&[Table::Node as u8], DRIVES_MAX)?.len() >= DRIVES_MAX {
+        return Err(Rejection::TooLarge.into());
+    }
+    let row = NodeRow {
+        zone: zone.to_owned(),
+        joined: context.time,
+        voter: None,
+        no_vote_since: None,
+        address: None,
+        name: None,
+    };
+    rows.put(&node, row)
+}
+
+pub(crate) fn set_zone(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    node: NodeId,
+    zone: &str,
+) -> Result<Outcome, Stop> {
     if zone.len() > NAME_BYTES_MAX {
         return Err(malformed("the zone name is too long"));
     }
     let row = rows.get::<NodeRow>(&node)?.ok_or_else(|| unknown("node"))?;
-    rows.put(&node, NodeRow { zone: zone.to_owned(), ..(*row).clone() })?;
+    let change = |rows: &mut Transaction<'_>| rows.put(&node, NodeRow { zone: zone.to_owned(), ..(*row).clone() });
+    if context.machine_version < RELEASE_0_5_VERSION {
+        change(rows)?;
+    } else {
+        adapting_standard(rows, context, change)?;
+    }
     Ok(Outcome::Done)
 }
 

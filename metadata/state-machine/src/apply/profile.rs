@@ -1,11 +1,11 @@
 //! Defines profiles and assigns them to stripes, extents, versions, buckets and classes of drives.
 
-use cairn_core::{BucketId, DriveId, ExtentId, Geometry, ObjectKey, StripeId, VersionId};
+use cairn_core::{BucketId, DriveId, ExtentId, FailureDomain, Geometry, ObjectKey, StripeId, VersionId};
 
 use crate::apply::context::Context;
 use crate::apply::stripe::change_profile_ledger;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
-use crate::apply::{manifest, object};
+use crate::apply::{manifest, object, topology};
 use crate::operation::ProfileChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Table;
@@ -28,13 +28,17 @@ pub(crate) fn change(
     change: &ProfileChange,
 ) -> Result<Outcome, Stop> {
     match change {
-        ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy } => {
-            put(rows, *id, class, *geometry, *from, *allow_lower_redundancy)
+        ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy, domain } => {
+            put(rows, *id, class, *geometry, *from, *allow_lower_redundancy)?;
+            match domain {
+                Some(domain) => set_domain(rows, *id, *domain, *allow_lower_redundancy),
+                None => Ok(Outcome::Done),
+            }
         }
         ProfileChange::AddRemote { id, class } => {
             let geometry = must_exist(rows, ProfileId::STANDARD)?;
             put(rows, *id, class, geometry, None, false)?;
-            rows.put(id, ProfileRow { class: class.clone(), geometry, drive_class: None, remote: Some(true) })?;
+            rows.put(id, ProfileRow { remote: Some(true), ..ProfileRow::new(class, geometry) })?;
             Ok(Outcome::Done)
         }
         ProfileChange::SetForStripe { stripe, profile } => set_for_stripe(rows, context, *stripe, *profile),
@@ -93,9 +97,42 @@ fn put(
             "the new geometry tolerates fewer failures than the current one, and this was not confirmed",
         ));
     }
-    let drive_class = known.and_then(|row| row.drive_class.clone());
-    rows.put(&id, ProfileRow { class: class.to_owned(), geometry, drive_class, remote: None })?;
+    let row = match known {
+        Some(row) => ProfileRow { geometry, ..(*row).clone() },
+        None => ProfileRow::new(class, geometry),
+    };
+    rows.put(&id, row)?;
     Ok(Outcome::Done)
+}
+
+fn set_domain(
+    rows: &mut Transaction<'_>,
+    id: ProfileId,
+    domain: FailureDomain,
+    allow_lower_redundancy: bool,
+) -> Result<Outcome, Stop> {
+    let row = rows.require::<ProfileRow>(&id)?;
+    if !allow_lower_redundancy && Some(domain) < row.domain {
+        return Err(malformed("the profile would survive a smaller failure domain, and this was not confirmed"));
+    }
+    if domain > FailureDomain::Drive && row.geometry.tolerance() == 0 {
+        return Err(malformed("a geometry without parity survives no node or zone"));
+    }
+    rows.put(&id, ProfileRow { domain: Some(domain), is_domain_inferred: None, ..(*row).clone() })?;
+    Ok(Outcome::Done)
+}
+
+/// Stores the failure domain of every profile, when an upgrade reaches version 14.
+pub(crate) fn infer_domains(rows: &mut Transaction<'_>) -> Result<(), Stop> {
+    let zones = topology::zones(rows)?;
+    let drives = topology::drive_rows(rows)?;
+    for (key, row) in rows.first::<ProfileRow>(&[Table::Profile as u8], PROFILES_MAX)? {
+        if !row.is_remote() {
+            let domain = Some(row.inferred_domain(&zones, drives.iter().map(|drive| &**drive)));
+            rows.put_at(&key, ProfileRow { domain, is_domain_inferred: Some(true), ..(*row).clone() })?;
+        }
+    }
+    Ok(())
 }
 
 fn validate_drive_class(name: Option<&str>) -> Result<(), Stop> {

@@ -15,18 +15,19 @@
 //! `Removed` is final. It cannot be reached directly from `Active`, so a drive has stopped accepting new chunks before it is
 //! removed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use cairn_core::{DriveId, Geometry, LogIndex, NodeId};
+use cairn_core::{DriveId, FailureDomain, Geometry, LogIndex, NodeId};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::batch::RELEASE_0_5_VERSION;
 use crate::operation::{DriveMove, Location, NewDrive};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::cluster::ClusterRow;
-use crate::rows::profile::{ProfileId, ProfileRow};
+use crate::rows::profile::{ProfileId, ProfileRow, shape_of};
 use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow, NodeRow, VoterRow};
 
 /// The maximum number of drives in one operation, and the most that are counted when STANDARD is adapted.
@@ -80,37 +81,56 @@ pub(crate) fn register_drives(
     if rows.get::<NodeRow>(&node)?.is_none() {
         return Err(unknown("node"));
     }
-    adapting_standard(rows, |rows| add_drives(rows, context, node, drives))?;
+    adapting_standard(rows, context, |rows| add_drives(rows, context, node, drives))?;
     Ok(Outcome::Done)
 }
 
-/// Runs `change`, which adds drives, and then adapts STANDARD to the new drive count if it is still adaptive.
+/// Runs `change`, which adds drives or changes a zone. Then gives STANDARD the new default, if it has had the old default and no
+/// bucket was ever created.
 pub(crate) fn adapting_standard(
     rows: &mut Transaction<'_>,
+    context: &Context<'_>,
     change: impl FnOnce(&mut Transaction<'_>) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
-    let adaptive = adaptive_standard(rows)?;
+    if rows.require::<ClusterRow>(&())?.buckets_created > 0 {
+        return change(rows);
+    }
+    let profile = rows.require::<ProfileRow>(&ProfileId::STANDARD)?;
+    let is_default = (profile.geometry, profile.domain) == default_standard(rows, context)?;
     change(rows)?;
-    if let Some(profile) = adaptive {
-        let geometry = Geometry::standard_for(active_drives(rows)?);
-        rows.put(&ProfileId::STANDARD, ProfileRow { geometry, ..(*profile).clone() })?;
+    if is_default {
+        let (geometry, domain) = default_standard(rows, context)?;
+        rows.put(&ProfileId::STANDARD, ProfileRow { geometry, domain, ..(*profile).clone() })?;
     }
     Ok(())
 }
 
-/// Returns STANDARD if it is still adaptive: no bucket was ever created, and no other geometry was chosen.
-fn adaptive_standard(rows: &mut Transaction<'_>) -> Result<Option<Rc<ProfileRow>>, Stop> {
-    if rows.require::<ClusterRow>(&())?.buckets_created > 0 {
-        return Ok(None);
+/// The default geometry and failure domain for the active drives. Before version 14, only their number counts.
+fn default_standard(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+) -> Result<(Geometry, Option<FailureDomain>), Stop> {
+    let drives = drive_rows(rows)?;
+    let active = drives.iter().map(|row| &**row).filter(|row| row.state == DriveState::Active);
+    if context.machine_version < RELEASE_0_5_VERSION {
+        return Ok((Geometry::standard_for(active.count()), None));
     }
-    let profile = rows.require::<ProfileRow>(&ProfileId::STANDARD)?;
-    let chosen = profile.geometry != Geometry::standard_for(active_drives(rows)?);
-    Ok((!chosen).then_some(profile))
+    let default = shape_of(&zones(rows)?, active).default_scheme();
+    Ok((default.geometry, Some(default.domain)))
 }
 
-fn active_drives(rows: &mut Transaction<'_>) -> Result<usize, Stop> {
-    let drives = rows.first::<DriveRow>(&[Table::Drive as u8], DRIVES_MAX)?;
-    Ok(drives.iter().filter(|(_, row)| row.state == DriveState::Active).count())
+/// The zone of each node.
+pub(crate) fn zones(rows: &mut Transaction<'_>) -> Result<BTreeMap<NodeId, String>, Stop> {
+    let mut zones = BTreeMap::new();
+    for (key, row) in rows.first::<NodeRow>(&[Table::Node as u8], DRIVES_MAX)? {
+        zones.insert(NodeRow::parse_key(&key)?, row.zone.clone());
+    }
+    Ok(zones)
+}
+
+/// The rows of the drives. Drive ids are random, so in a cluster with more than [`DRIVES_MAX`] these are a sample of every node.
+pub(crate) fn drive_rows(rows: &mut Transaction<'_>) -> Result<Vec<Rc<DriveRow>>, Stop> {
+    Ok(rows.first::<DriveRow>(&[Table::Drive as u8], DRIVES_MAX)?.into_iter().map(|(_, row)| row).collect())
 }
 
 pub(crate) fn set_drive_state(

@@ -214,8 +214,9 @@ impl Operation {
             Self::AddSharedPage { manifest: ManifestId(manifest), page, bucket, key, .. } => {
                 object("AddSharedPage", *bucket, key, format!("manifest={manifest} page={page}"))
             }
-            Self::Profile(ProfileChange::Put { class, geometry, .. }) => {
-                plain("PutProfile", format!("class={class} geometry={geometry}"))
+            Self::Profile(ProfileChange::Put { class, geometry, domain, .. }) => {
+                let domain = domain.map_or_else(String::new, |domain| format!(" survives={domain}"));
+                plain("PutProfile", format!("class={class} geometry={geometry}{domain}"))
             }
             Self::Profile(ProfileChange::SetForStripe { stripe, profile }) => {
                 plain("SetStripeProfile", format!("stripe={stripe} profile={}", profile.0))

@@ -1,6 +1,6 @@
 //! Operations that define profiles and assign them to stored data.
 
-use cairn_core::{BucketId, DriveId, ExtentId, Geometry, ObjectKey, StripeId, VersionId};
+use cairn_core::{BucketId, DriveId, ExtentId, FailureDomain, Geometry, ObjectKey, StripeId, VersionId};
 use minicbor::{Decode, Encode};
 
 use crate::rows::profile::ProfileId;
@@ -22,6 +22,9 @@ pub enum ProfileChange {
         /// Confirms that the new geometry may tolerate fewer failures. Without it, such a change is rejected.
         #[n(4)]
         allow_lower_redundancy: bool,
+        /// The failure domain that the profile survives, from version 14. With `None` it stays as it is.
+        #[n(5)]
+        domain: Option<FailureDomain>,
     },
     /// Sets the profile of a stripe created earlier in the same proposal. The default is STANDARD.
     #[n(1)]

@@ -1,7 +1,7 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
-use super::{IdentityChange, Operation, Received};
-use crate::batch::{RELEASE_0_3_VERSION, RELEASE_0_4_VERSION};
+use super::{IdentityChange, Operation, ProfileChange, Received};
+use crate::batch::{RELEASE_0_3_VERSION, RELEASE_0_4_VERSION, RELEASE_0_5_VERSION};
 
 impl Operation {
     /// The lowest state machine version that supports this operation. An upgrade requires its target version.
@@ -12,6 +12,7 @@ impl Operation {
     pub fn min_version(&self) -> u8 {
         match self.unguarded() {
             Self::UpgradeStateMachine { to } => *to,
+            Self::Profile(ProfileChange::Put { domain: Some(_), .. }) => RELEASE_0_5_VERSION,
             Self::AddWebsiteHost(..)
             | Self::RemoveWebsiteHost(..)
             | Self::ReplaceCredentialSalt(_)

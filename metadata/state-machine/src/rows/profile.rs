@@ -1,12 +1,15 @@
 //! Profiles: named erasure-coding geometries on a class of drives, which clients select by storage class.
 
-use cairn_core::{Geometry, StripeShape};
+use std::collections::BTreeMap;
+
+use cairn_core::{ClusterShape, FailureDomain, Geometry, NodeId, StripeShape};
 use minicbor::{Decode, Encode};
 
 use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::key::struct_key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::backup::{BackupRow, BackupTarget};
+use crate::rows::topology::{DriveRow, DriveState};
 use crate::source::{RowError, RowSource};
 
 /// AWS classes with immediate access, which clients often use by default. They guarantee nothing beyond STANDARD, so unless a profile
@@ -38,9 +41,51 @@ pub struct ProfileRow {
     /// Set for a class whose data is only in packs. It has no stripes, so its geometry is not used.
     #[n(3)]
     pub remote: Option<bool>,
+    /// The failure domain that its stripes survive, from version 14. While it is `None`, [`Self::inferred_domain`] applies.
+    #[n(4)]
+    pub domain: Option<FailureDomain>,
+    /// Set if an upgrade has stored `domain`, and no operator has changed the profile since. Repair then re-encodes no stripe for
+    /// the sake of that domain.
+    #[n(5)]
+    pub is_domain_inferred: Option<bool>,
+}
+
+/// Counts the `drives` on each node. `zones` has the zone of every node, also of those without drives.
+pub fn shape_of<'a>(zones: &BTreeMap<NodeId, String>, drives: impl IntoIterator<Item = &'a DriveRow>) -> ClusterShape {
+    let mut counts: BTreeMap<NodeId, usize> = zones.keys().map(|&node| (node, 0)).collect();
+    for drive in drives {
+        *counts.entry(drive.node).or_default() += 1;
+    }
+    ClusterShape::new(counts.into_iter().map(|(node, count)| (zones.get(&node).map_or("", String::as_str), count)))
 }
 
 impl ProfileRow {
+    /// A profile on all drives, without a stored failure domain.
+    pub fn new(class: &str, geometry: Geometry) -> Self {
+        Self {
+            class: class.to_owned(),
+            geometry,
+            drive_class: None,
+            remote: None,
+            domain: None,
+            is_domain_inferred: None,
+        }
+    }
+
+    /// The largest failure domain that the geometry survives on the drives of its class. Lost drives count, so that the result
+    /// does not depend on which nodes are up.
+    pub fn inferred_domain<'a>(
+        &self,
+        zones: &BTreeMap<NodeId, String>,
+        drives: impl IntoIterator<Item = &'a DriveRow>,
+    ) -> FailureDomain {
+        let counts = |drive: &&DriveRow| {
+            let is_in_class = self.drive_class.is_none() || drive.class == self.drive_class;
+            is_in_class && matches!(drive.state, DriveState::Active | DriveState::Lost)
+        };
+        shape_of(zones, drives.into_iter().filter(counts)).largest_domain(self.geometry)
+    }
+
     pub fn is_remote(&self) -> bool {
         self.remote == Some(true)
     }

@@ -1,6 +1,8 @@
 //! Profiles change by compare-and-set, and lowering redundancy requires confirmation.
 
-use cairn_state_machine::operation::ProfileChange;
+use cairn_core::FailureDomain;
+use cairn_state_machine::batch::{RELEASE_0_4_VERSION, RELEASE_0_5_VERSION};
+use cairn_state_machine::operation::{NewDrive, ProfileChange};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::StripeRow;
@@ -17,7 +19,14 @@ pub(super) fn profile(
     allow_lower_redundancy: bool,
 ) -> Operation {
     let (geometry, from) = (geometry.parse().unwrap(), from.map(|from| from.parse().unwrap()));
-    Operation::Profile(ProfileChange::Put { id, class: class.into(), geometry, from, allow_lower_redundancy })
+    Operation::Profile(ProfileChange::Put {
+        id,
+        class: class.into(),
+        geometry,
+        from,
+        allow_lower_redundancy,
+        domain: None,
+    })
 }
 
 #[test]
@@ -130,4 +139,59 @@ fn drive_classes_are_validated_and_survive_a_geometry_change() {
         assert_eq!(harness.one(GATEWAY, operation), Outcome::Done);
     }
     assert_eq!(harness.get::<ProfileRow>(&NARROW).unwrap().drive_class.as_deref(), Some("hdd"));
+}
+
+/// A cluster without a bucket, whose first node has six drives and whose others have these numbers.
+fn cluster(machine_version: u8, others: &[u64]) -> Harness {
+    let mut harness = Harness { machine_version, ..Harness::empty() };
+    assert_eq!(harness.without_session(bootstrap()), Outcome::Done);
+    for (node, &count) in (1..).zip(others) {
+        let drive = |number| NewDrive { id: DriveId(100 * node + number), weight: 1, label: String::new() };
+        let drives = (0..count).map(drive).collect();
+        let register = Operation::RegisterNode { node: NodeId(100 * node), zone: String::new(), drives };
+        assert_eq!(harness.without_session(register), Outcome::Done);
+    }
+    harness
+}
+
+fn standard_of(harness: &Harness) -> (String, Option<FailureDomain>, Option<bool>) {
+    let row = harness.get::<ProfileRow>(&ProfileId::STANDARD).unwrap();
+    (row.geometry.to_string(), row.domain, row.is_domain_inferred)
+}
+
+#[test]
+fn default_survives_a_node_only_from_version_14() {
+    assert_eq!(standard_of(&cluster(RELEASE_0_4_VERSION, &[2, 2, 2])), ("8+4".into(), None, None));
+    assert_eq!(standard_of(&cluster(RELEASE_0_5_VERSION, &[2, 2, 2])), ("6+3".into(), Some(FailureDomain::Node), None));
+}
+
+#[test]
+fn upgrade_stores_the_domain_that_each_profile_survives_and_changes_no_geometry() {
+    for (others, domain) in [(&[6, 6][..], FailureDomain::Node), (&[2, 2, 2], FailureDomain::Drive)] {
+        let mut harness = Harness { machine_version: RELEASE_0_5_VERSION, ..cluster(RELEASE_0_4_VERSION, others) };
+        assert_eq!(harness.without_session(Operation::UpgradeStateMachine { to: RELEASE_0_5_VERSION }), Outcome::Done);
+        assert_eq!(standard_of(&harness), ("8+4".into(), Some(domain), Some(true)));
+    }
+}
+
+#[test]
+fn smaller_failure_domain_needs_confirmation() {
+    let (mut harness, _) = Harness::bootstrapped();
+    let geometry = harness.get::<ProfileRow>(&ProfileId::STANDARD).unwrap().geometry;
+    let put = |domain, allow_lower_redundancy| {
+        let (id, class, from) = (ProfileId::STANDARD, "STANDARD".into(), Some(geometry));
+        Operation::Profile(ProfileChange::Put {
+            id,
+            class,
+            geometry,
+            from,
+            allow_lower_redundancy,
+            domain: Some(domain),
+        })
+    };
+    assert_eq!(put(FailureDomain::Node, false).min_version(), RELEASE_0_5_VERSION);
+    assert_eq!(harness.one(GATEWAY, put(FailureDomain::Zone, false)), Outcome::Done);
+    assert!(is_malformed(&harness.one(GATEWAY, put(FailureDomain::Node, false))));
+    assert_eq!(harness.one(GATEWAY, put(FailureDomain::Node, true)), Outcome::Done);
+    assert_eq!(standard_of(&harness).1, Some(FailureDomain::Node));
 }

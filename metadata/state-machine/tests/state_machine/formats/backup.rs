@@ -167,7 +167,14 @@ pub(super) fn pack_rows(on: &mut impl Examples) {
     }
     on.row("stripe_live_copied", &stripe, StripeLiveRow { extents: 3, bytes: 300, copied: Some(2) });
     let geometry = Geometry::new(4, 2).unwrap();
-    let remote = ProfileRow { class: "CLOUD".into(), geometry, drive_class: None, remote: Some(true) };
+    let remote = ProfileRow {
+        class: "CLOUD".into(),
+        geometry,
+        drive_class: None,
+        remote: Some(true),
+        domain: None,
+        is_domain_inferred: None,
+    };
     on.row("profile_remote", &ProfileId(2), remote);
 }
 

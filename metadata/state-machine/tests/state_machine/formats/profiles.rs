@@ -1,6 +1,8 @@
 //! Examples of profile operations and rows.
 
-use cairn_core::{BucketId, DriveId, ExtentId, LogIndex, NodeId, ObjectKey, StripeId, VersionId, WallTime};
+use cairn_core::{
+    BucketId, DriveId, ExtentId, FailureDomain, LogIndex, NodeId, ObjectKey, StripeId, VersionId, WallTime,
+};
 use cairn_state_machine::operation::{Operation, ProfileChange};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile};
 use cairn_state_machine::rows::lifecycle::{LifecycleRule, Transition, TransitionTime};
@@ -20,11 +22,21 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         geometry,
         from: Some(geometry),
         allow_lower_redundancy: true,
+        domain: None,
+    };
+    let put_for_nodes = ProfileChange::Put {
+        id: COLD,
+        class: "COLD".into(),
+        geometry,
+        from: None,
+        allow_lower_redundancy: false,
+        domain: Some(FailureDomain::Node),
     };
     let (stripe, extent) = (StripeId(write(9)), ExtentId { write: write(9), ordinal: 1 });
     let (key, version) = (ObjectKey::new("k").unwrap(), VersionId { index: LogIndex(12), ordinal: 1 });
     let changes = [
         ("put_profile", put),
+        ("put_profile_for_nodes", put_for_nodes),
         ("profile_of_stripe", ProfileChange::SetForStripe { stripe, profile: COLD }),
         ("profile_of_extent", ProfileChange::SetForExtent { extent, stripe, profile: COLD }),
         ("reencoded", ProfileChange::Reencoded { bucket: BucketId(9 << 16), profile: COLD }),
@@ -44,7 +56,20 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row(
         "profile_on_drives",
         &COLD,
-        ProfileRow { class: "COLD".into(), geometry: shape().geometry, drive_class: hdd.clone(), remote: None },
+        ProfileRow {
+            class: "COLD".into(),
+            geometry: shape().geometry,
+            drive_class: hdd.clone(),
+            remote: None,
+            domain: None,
+            is_domain_inferred: None,
+        },
+    );
+    let (domain, is_domain_inferred) = (Some(FailureDomain::Zone), Some(true));
+    on.row(
+        "profile_for_zones",
+        &COLD,
+        ProfileRow { domain, is_domain_inferred, ..ProfileRow::new("COLD", shape().geometry) },
     );
     on.row("profile_ledger", &COLD, ProfileLedgerRow { stripes: 2, bytes: 49_152 });
     let (state, since, changed, label) = (DriveState::Active, LogIndex(8), WallTime(3), "/mnt/b".into());
