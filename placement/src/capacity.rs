@@ -27,13 +27,21 @@ pub struct DriveSpace {
 pub struct UsableCapacity {
     /// The size of the objects that fit.
     pub usable_bytes: u64,
-    /// The free space that cannot be used, because it is on too few drives for a stripe.
+    /// The free space that cannot be used, because it is on too few drives, nodes or zones for a stripe.
     pub stranded_bytes: u64,
     /// The free space now, with each filesystem counted once.
     pub free_bytes: u64,
 }
 
-pub(crate) fn estimate(ring: &Ring, requested: Geometry, mut drives: BTreeMap<DriveId, DriveSpace>) -> UsableCapacity {
+/// The geometry of a write when only these drives have room, or `None` if the write is refused.
+type GeometryOn<'a> = &'a dyn Fn(&BTreeMap<DriveId, DriveSpace>) -> Option<Geometry>;
+
+pub(crate) fn estimate(
+    ring: &Ring,
+    tolerance: usize,
+    geometry_on: GeometryOn<'_>,
+    mut drives: BTreeMap<DriveId, DriveSpace>,
+) -> UsableCapacity {
     let mut free = BTreeMap::<DriveId, u64>::new();
     for space in drives.values() {
         let least = free.entry(space.filesystem).or_insert(u64::MAX);
@@ -42,14 +50,15 @@ pub(crate) fn estimate(ring: &Ring, requested: Geometry, mut drives: BTreeMap<Dr
     let free_bytes = total(free.values().copied());
     free.retain(|_, bytes| *bytes > 0);
     drives.retain(|_, space| free.contains_key(&space.filesystem));
-    let step = chunk_bytes_max(requested, &drives, &free);
+    let step = chunk_bytes_max(tolerance, &drives, &free);
     let mut usable_bytes = 0u64;
     let mut counter = 0;
-    while let Some(geometry) = requested.fit(drives.len()) {
+    let mut written = geometry_on(&drives);
+    while let Some(geometry) = written {
         counter += 1;
         let stripe = StripeId(WriteId { session: SessionId(0), counter });
         // Placement fails only if it needs a drive of weight 0, which is not on the ring. A real write would fail too.
-        let Ok(chosen) = ring.place(stripe, geometry.positions(), &|drive| drives.contains_key(&drive)) else { break };
+        let Ok(chosen) = ring.place(stripe, geometry, &|drive| drives.contains_key(&drive)) else { break };
         let chunks = count_by_filesystem(chosen.iter().map(|drive| &drives[drive]));
         // If every stripe uses the same drives or the same filesystem, simulate one huge stripe that fills a filesystem.
         let limit = if chosen.len() == drives.len() || free.len() == 1 { u64::MAX } else { step };
@@ -60,6 +69,7 @@ pub(crate) fn estimate(ring: &Ring, requested: Geometry, mut drives: BTreeMap<Dr
             if left < count {
                 free.remove(&filesystem);
                 drives.retain(|_, space| space.filesystem != filesystem);
+                written = geometry_on(&drives);
             } else {
                 free.insert(filesystem, left);
             }
@@ -71,11 +81,11 @@ pub(crate) fn estimate(ring: &Ring, requested: Geometry, mut drives: BTreeMap<Dr
 /// The chunk size for the simulated writes: a small fraction of the free space. Every stripe needs a chunk outside the
 /// `tolerance` largest drives, so those are counted as no larger than the next largest drive. Otherwise a few huge drives would
 /// make the chunks too coarse for the small ones.
-fn chunk_bytes_max(geometry: Geometry, drives: &BTreeMap<DriveId, DriveSpace>, free: &BTreeMap<DriveId, u64>) -> u64 {
+fn chunk_bytes_max(tolerance: usize, drives: &BTreeMap<DriveId, DriveSpace>, free: &BTreeMap<DriveId, u64>) -> u64 {
     let counts = count_by_filesystem(drives.values());
     let mut shares: Vec<u64> = drives.values().map(|it| free[&it.filesystem] / counts[&it.filesystem]).collect();
     shares.sort_unstable();
-    let cap = shares.iter().rev().nth(geometry.tolerance()).copied().unwrap_or(0);
+    let cap = shares.iter().rev().nth(tolerance).copied().unwrap_or(0);
     let chunks = CHUNKS_MIN.max(CHUNKS_PER_DRIVE_MIN * drives.len() as u64);
     total(shares.into_iter().map(|share| share.min(cap))) / chunks + 1
 }
@@ -112,7 +122,8 @@ mod tests {
                 drives.insert(drive, DriveSpace { filesystem, free_bytes: u64::from(weight) * GIB });
             }
         }
-        let found = estimate(&Ring::new(members), geometry.parse().unwrap(), drives);
+        let geometry: Geometry = geometry.parse().unwrap();
+        let found = estimate(&Ring::new(members), geometry.tolerance(), &|it| geometry.narrowed_to(it.len()), drives);
         (found.usable_bytes / GIB, found.stranded_bytes / GIB)
     }
 

@@ -18,6 +18,14 @@ pub(crate) fn is_full_of_garbage(ledger: &DriveLedgerRow, stripe_bytes: usize) -
     ledger.garbage_bytes >= (ledger.bytes / 50).max(stripe_bytes as u64)
 }
 
+/// Whether a drive that accepts no writes had no room for a chunk when it last reported.
+pub(crate) fn was_full(drives: &Drives, drive: DriveId, chunk_bytes: u64) -> bool {
+    let Ok(store) = drives.get(drive) else { return false };
+    let health = store.health();
+    let has_reported = health.total_bytes > 0;
+    health.writable.is_err_and(|fault| fault.is_full()) || (has_reported && health.available_bytes < chunk_bytes)
+}
+
 /// If a full drive's garbage has not shrunk for this long, something holds it, such as a voter that is down.
 const GARBAGE_WAIT_MAX: Duration = Duration::from_secs(300);
 

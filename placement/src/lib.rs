@@ -26,7 +26,7 @@ use cairn_state_machine::{Rejection, RowError};
 
 pub use capacity::{DriveSpace, UsableCapacity};
 pub use stripes::{BlockSize, PendingExtent, StripePlacer, UncommittedStripe, placement_of};
-pub use topology::{Layout, Topology, UsableDrives};
+pub use topology::{ImpairedDrives, Layout, Shortage, Topology, UsableDrives, WriteTargets};
 
 /// A stripe could not be placed or committed.
 #[derive(Debug, thiserror::Error)]

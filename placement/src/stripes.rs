@@ -18,8 +18,8 @@ use cairn_core::frames::Frames;
 use cairn_core::lock::Mutex;
 use cairn_core::stripe::{LARGE_BLOCK_BYTES, SMALL_BLOCK_BYTES};
 use cairn_core::{
-    BucketId, ChunkError, ChunkName, Clock, DataKey, DriveId, Drives, ExtentId, Geometry, ObjectKey, Ring, StripeId,
-    WallTime, WriteId,
+    BucketId, ChunkError, ChunkName, Clock, DataKey, DriveId, Drives, ExtentId, Geometry, ObjectKey, Ring, Scheme,
+    StripeId, WallTime, WriteId,
 };
 use cairn_erasure::{
     ChunkLocation, ChunkSource, CodingPool, ExtentSpan, Origin, StripeBuilder, StripeExtent, StripePlacement,
@@ -37,8 +37,8 @@ use cairn_state_machine::{Outcome, Rejection, Row as _, RowError};
 
 use crate::PlaceError;
 use crate::encrypt;
-use crate::full_drives::{FullDrives, GarbageWaits, is_full_of_garbage};
-use crate::topology::{ImpairedDrives, Layout, Topology, UsableDrives};
+use crate::full_drives::{FullDrives, GarbageWaits, is_full_of_garbage, was_full};
+use crate::topology::{ImpairedDrives, Layout, Shortage, Topology, UsableDrives, WriteTargets};
 
 /// Limits the retries after drive failures. Each retry excludes at least one more drive and uses a geometry that fits the
 /// remaining drives, so a few retries suffice.
@@ -137,9 +137,9 @@ impl StripePlacer {
             Some(geometry) => geometry,
             None => {
                 let layout = self.topology.layout()?;
-                let usable = layout.select(profile, self.topology.usable(&layout), 0).1.count();
-                let requested = layout.geometry(profile);
-                let fitted = requested.fit(usable).unwrap_or(requested);
+                let (_, usable) = layout.select(profile, self.topology.usable(&layout), 0);
+                let wanted = layout.scheme(profile);
+                let fitted = layout.shape(usable.iter()).fit_or_lower(wanted).unwrap_or(wanted).geometry;
                 // Cache the geometry here too, because a workload of only inline extents never writes a stripe.
                 *known().entry(profile).or_insert(fitted)
             }
@@ -161,23 +161,19 @@ impl StripePlacer {
         let refusing = self.full_drives.refusing(stripe_bytes, &self.drives);
         for _ in 0..ATTEMPTS_MAX {
             let layout = self.topology.layout()?;
-            let requested = layout.geometry(profile);
-            let requested = layout.plain_copies(&self.client, &self.drives, requested).unwrap_or(requested);
             let impaired = ImpairedDrives {
                 failed: &failed | &self.writer.stragglers().pending(),
                 full: full.clone(),
                 probably_full: refusing.clone(),
                 slow: self.writer.stragglers().pending_or_cooling_down(),
             };
-            let (ring, usable) = layout.targets(profile, requested, self.topology.usable(&layout), impaired);
-            let geometry = match fit_geometry(requested, usable.count()) {
-                Ok(geometry) => geometry,
-                Err(few) if full.is_empty() => return Err(few),
-                Err(_) => return Err(self.refusal(&full, stripe_bytes)?),
+            let targets = match self.targets(&layout, profile, impaired, stripe_bytes) {
+                Ok(targets) => targets,
+                Err(Shortage::Drives) => return Err(PlaceError::TooFewDrives(None)),
+                Err(Shortage::Space) => return Err(self.refusal(&full, stripe_bytes)?),
             };
-            assert!(geometry.tolerance() >= requested.tolerance(), "a narrower stripe survives as many losses");
-            self.last_geometry.lock().insert(profile, geometry);
-            match self.write_stripe((profile, geometry), block_size, pending, &ring, &usable).await {
+            self.last_geometry.lock().insert(profile, targets.scheme.geometry);
+            match self.write_stripe(profile, block_size, pending, &targets).await {
                 Ok(placed) => {
                     let is_allowed = |it| layout.is_active(it) && !failed.contains(&it) && !full.contains(&it);
                     let are_allowed = placed.chunks().map(|(drive, _)| drive).all(is_allowed);
@@ -202,6 +198,23 @@ impl StripePlacer {
             }
         }
         Err(if full.is_empty() { PlaceError::TooFewDrives(last) } else { self.refusal(&full, stripe_bytes)? })
+    }
+
+    /// The geometry and the drives for a new stripe of about `stripe_bytes`.
+    pub fn targets(
+        &self,
+        layout: &Layout,
+        profile: ProfileId,
+        impaired: ImpairedDrives,
+        stripe_bytes: usize,
+    ) -> Result<WriteTargets, Shortage> {
+        let wanted = layout.wanted_scheme(&self.client, &self.drives, profile);
+        let chunk_bytes = stripe_bytes.div_ceil(wanted.geometry.k()) as u64;
+        let was_full = |drive| was_full(&self.drives, drive, chunk_bytes);
+        let targets = layout.targets(profile, wanted, self.topology.usable(layout), impaired, &was_full)?;
+        let tolerance = targets.scheme.geometry.tolerance();
+        assert!(tolerance >= wanted.geometry.tolerance(), "a narrower stripe survives as many losses");
+        Ok(targets)
     }
 
     /// The error for a stripe that the `full` drives have refused.
@@ -235,12 +248,12 @@ impl StripePlacer {
 
     async fn write_stripe(
         &self,
-        (profile, geometry): (ProfileId, Geometry),
+        profile: ProfileId,
         block_size: BlockSize,
         pending: &[PendingExtent],
-        ring: &Ring,
-        usable: &UsableDrives,
+        targets: &WriteTargets,
     ) -> Result<UncommittedStripe, WriteStripeError> {
+        let Scheme { geometry, domain } = targets.scheme;
         let ticket = self.client.begin_write();
         let block_bytes = match block_size {
             BlockSize::Small => SMALL_BLOCK_BYTES,
@@ -265,8 +278,8 @@ impl StripePlacer {
             });
         }
         let encoded = builder.build_on(&self.pool).await;
-        let is_usable = |drive: DriveId| usable.contains(drive);
-        let targets = Targets { ring, usable: &is_usable };
+        let is_usable = |drive: DriveId| targets.drives.contains(drive);
+        let targets = Targets { ring: &targets.ring, domain, usable: &is_usable };
         let written = self.writer.write(&encoded, targets, &mut || ticket.next_id()).await?;
         assert_eq!(encoded.extents.len(), pending.len(), "a stripe holds every extent that it was written for");
         let extents = encoded.extents.into_iter().zip(pending.iter().map(|extent| extent.frames.clone())).collect();
@@ -345,7 +358,7 @@ impl StripePlacer {
     }
 
     /// Copies the chunks at `positions` to other drives. They are read back from the drives, because the stripe's buffers were
-    /// released once it was durable.
+    /// released once it was durable. If no drive within the stripe's limit is left, the limit is exceeded, as in a rebuild.
     async fn relocate(&self, stripe: &mut UncommittedStripe, positions: &[u8]) -> Result<(), PlaceError> {
         for &position in positions {
             let layout = self.topology.layout()?;
@@ -370,11 +383,6 @@ impl StripePlacer {
         }
         Ok(())
     }
-}
-
-/// The widest geometry that fits the drives without reducing parity (invariant 9).
-fn fit_geometry(requested: Geometry, drives: usize) -> Result<Geometry, PlaceError> {
-    requested.fit(drives).ok_or(PlaceError::TooFewDrives(None))
 }
 
 impl UncommittedStripe {

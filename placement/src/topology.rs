@@ -5,6 +5,9 @@
 //! A profile with a drive class uses a ring of only the drives of that class, as long as the class is *sufficient*: it has enough
 //! drives for a stripe with all its parity, and such a stripe survives the loss of a node or zone whenever a stripe spread over
 //! all drives would. Otherwise the profile uses all drives.
+//!
+//! [`Layout::scheme_for_write`] decides when a write is narrowed, exceeds the limit of its failure domain, or is refused
+//! (`docs/design/failure-domains.md`).
 
 use core::ops::ControlFlow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,13 +15,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::domain::Survived;
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::Mutex;
 use cairn_core::ring::RingDrive;
-use cairn_core::{DriveId, Drives, Geometry, LogIndex, NodeId, Ring};
+use cairn_core::{ClusterShape, DriveId, Drives, FailureDomain, Geometry, LogIndex, NodeId, Ring, Scheme};
 use cairn_metadata::Client;
 use cairn_state_machine::row::table_end;
-use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow, shape_of};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
@@ -38,6 +42,12 @@ const CHECK_AGE_MAX: Duration = Duration::from_millis(50);
 pub struct Layout {
     pub standard: Geometry,
     profiles: BTreeMap<ProfileId, ProfileRow>,
+    /// The failure domain of each profile, whether it is stored or inferred.
+    domains: BTreeMap<ProfileId, FailureDomain>,
+    /// The zone of every node.
+    zones: BTreeMap<NodeId, String>,
+    /// All drives that have not been removed.
+    drives: BTreeMap<DriveId, DriveRow>,
     active: ActiveDrives,
     classes: BTreeMap<String, ActiveDrives>,
     /// The profiles whose drive class has enough drives and failure domains, if all active drives are usable.
@@ -50,7 +60,7 @@ pub struct Layout {
 
 /// The drives that a write should avoid although their health check reports them as writable.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ImpairedDrives {
+pub struct ImpairedDrives {
     pub failed: BTreeSet<DriveId>,
     /// The drives that have refused this write for lack of space.
     pub full: BTreeSet<DriveId>,
@@ -63,9 +73,24 @@ pub(crate) struct ImpairedDrives {
 struct CachedTargets {
     usable: UsableDrives,
     impaired: ImpairedDrives,
-    requested: Geometry,
-    ring: Arc<Ring>,
-    targets: UsableDrives,
+    wanted: Scheme,
+    targets: WriteTargets,
+}
+
+/// Where and how a new stripe is written.
+#[derive(Debug, Clone)]
+pub struct WriteTargets {
+    pub ring: Arc<Ring>,
+    pub drives: UsableDrives,
+    /// Its failure domain is smaller than the profile's if too few nodes or zones are up.
+    pub scheme: Scheme,
+}
+
+/// Why no stripe can be written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shortage {
+    Drives,
+    Space,
 }
 
 /// All active drives, or those of one class.
@@ -87,7 +112,7 @@ impl ActiveDrives {
 }
 
 /// The active drives that appear reachable and writable from this process. Cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UsableDrives(Arc<BTreeSet<DriveId>>);
 
 impl FromIterator<DriveId> for UsableDrives {
@@ -147,7 +172,7 @@ impl Topology {
 impl Layout {
     pub fn read(rows: &impl RowSource) -> Result<Self, RowError> {
         let mut zones = BTreeMap::new();
-        let mut drives = Vec::new();
+        let mut drives = BTreeMap::new();
         let mut profiles = BTreeMap::new();
         for (key, value) in &scan_layout_rows(rows)? {
             let (table, name) = key.split_first().expect("a key begins with its table");
@@ -158,25 +183,54 @@ impl Layout {
             if *table == Table::Node as u8 {
                 zones.insert(NodeId(id()?), NodeRow::decode(key, value)?.zone);
             } else if *table == Table::Drive as u8 {
-                drives.push((DriveId(id()?), DriveRow::decode(key, value)?));
+                drives.insert(DriveId(id()?), DriveRow::decode(key, value)?);
             } else {
                 profiles.insert(ProfileRow::parse_key(key)?, ProfileRow::decode(key, value)?);
             }
         }
+        drives.retain(|_, row| row.state != DriveState::Removed);
+        if !profiles.contains_key(&ProfileId::STANDARD) {
+            return Err(invalid_row(&ProfileRow::key(&ProfileId::STANDARD)));
+        }
+        Ok(Self::new(profiles, zones, drives))
+    }
+
+    /// The layout after these drives have left, for a plan.
+    pub fn without_drives(&self, leaving: &BTreeSet<DriveId>) -> Self {
+        let mut drives = self.drives.clone();
+        drives.retain(|drive, _| !leaving.contains(drive));
+        Self::new(self.profiles.clone(), self.zones.clone(), drives)
+    }
+
+    /// The layout after a profile has been added or changed, for a plan.
+    pub fn with_profile(&self, id: ProfileId, row: ProfileRow) -> Self {
+        let mut profiles = self.profiles.clone();
+        profiles.insert(id, row);
+        Self::new(profiles, self.zones.clone(), self.drives.clone())
+    }
+
+    fn new(
+        profiles: BTreeMap<ProfileId, ProfileRow>,
+        zones: BTreeMap<NodeId, String>,
+        drives: BTreeMap<DriveId, DriveRow>,
+    ) -> Self {
+        let domain_of = |row: &ProfileRow| row.domain.unwrap_or_else(|| row.inferred_domain(&zones, drives.values()));
+        let domains = profiles.iter().map(|(id, row)| (*id, domain_of(row))).collect();
         let (mut active, mut classes) = (ActiveDrives::default(), BTreeMap::<String, ActiveDrives>::new());
-        for (drive, row) in drives.into_iter().filter(|(_, row)| row.state == DriveState::Active) {
+        for (&drive, row) in drives.iter().filter(|(_, row)| row.state == DriveState::Active) {
             let zone = zones.get(&row.node).cloned().unwrap_or_default();
             let member = RingDrive { drive, node: row.node, zone, weight: row.weight };
-            if let Some(class) = row.class {
+            if let Some(class) = row.class.clone() {
                 classes.entry(class).or_default().drives.insert(drive, member.clone());
             }
             active.drives.insert(drive, member);
         }
-        let standard = profiles.get(&ProfileId::STANDARD).map(|row| row.geometry);
-        let standard = standard.ok_or_else(|| invalid_row(&ProfileRow::key(&ProfileId::STANDARD)))?;
         let layout = Self {
-            standard,
+            standard: profiles[&ProfileId::STANDARD].geometry,
             profiles,
+            domains,
+            zones,
+            drives,
             active,
             classes,
             confined: BTreeSet::new(),
@@ -185,15 +239,72 @@ impl Layout {
         };
         let is_confined = |id: &ProfileId| {
             let is_sufficient =
-                |class: &ActiveDrives| layout.is_sufficient(&class.all(), &layout.active.all(), layout.geometry(*id));
+                |class: &ActiveDrives| layout.is_sufficient(&class.all(), &layout.active.all(), layout.scheme(*id));
             layout.class(*id).is_some_and(is_sufficient)
         };
-        Ok(Self { confined: layout.profiles.keys().copied().filter(is_confined).collect(), ..layout })
+        Self { confined: layout.profiles.keys().copied().filter(is_confined).collect(), ..layout }
     }
 
     /// A profile's geometry. A profile that was just created may not be known locally yet; STANDARD is used until then.
     pub fn geometry(&self, profile: ProfileId) -> Geometry {
         self.profiles.get(&profile).map_or(self.standard, |row| row.geometry)
+    }
+
+    /// A profile's geometry and failure domain.
+    pub fn scheme(&self, profile: ProfileId) -> Scheme {
+        let domain = self.domains.get(&profile).unwrap_or(&self.domains[&ProfileId::STANDARD]);
+        Scheme { geometry: self.geometry(profile), domain: *domain }
+    }
+
+    /// The profiles that store their data on the drives.
+    pub fn profiles(&self) -> impl Iterator<Item = (ProfileId, &ProfileRow)> {
+        self.profiles.iter().filter(|(_, row)| !row.is_remote()).map(|(id, row)| (*id, row))
+    }
+
+    /// Whether an operator or the creation of the cluster has chosen the profile's failure domain, as opposed to an upgrade.
+    pub fn is_domain_chosen(&self, profile: ProfileId) -> bool {
+        self.profiles.get(&profile).is_some_and(|row| row.domain.is_some() && row.is_domain_inferred.is_none())
+    }
+
+    /// The node of a drive, and the zone of that node. `None` if the drive is unknown or removed.
+    pub fn location(&self, drive: DriveId) -> Option<(NodeId, &str)> {
+        let node = self.drives.get(&drive)?.node;
+        Some((node, self.zones.get(&node).map_or("", String::as_str)))
+    }
+
+    /// These drives, by node and zone.
+    pub fn shape(&self, drives: impl IntoIterator<Item = DriveId>) -> ClusterShape {
+        shape_of(&self.zones, drives.into_iter().filter_map(|drive| self.drives.get(&drive)))
+    }
+
+    /// The drives of a class, or all drives, that would receive data if nothing had failed: the active ones, and the lost ones of
+    /// nodes that have no active drive.
+    pub fn expected_drives(&self, class: Option<&str>) -> BTreeSet<DriveId> {
+        let active = self.active.all();
+        let mut drives: BTreeSet<DriveId> = active.iter().chain(self.drives_of_absent_nodes(&active)).collect();
+        drives.retain(|drive| class.is_none() || self.drives[drive].class.as_deref() == class);
+        drives
+    }
+
+    /// The [expected drives](Self::expected_drives) that a profile uses.
+    pub fn expected_drives_of(&self, profile: ProfileId) -> BTreeSet<DriveId> {
+        self.expected_drives(self.drive_class(profile).filter(|_| !self.lacks_drives(profile)))
+    }
+
+    /// The active and lost drives of the nodes that have none among the `present` drives.
+    pub fn drives_of_absent_nodes(&self, present: &UsableDrives) -> Vec<DriveId> {
+        let nodes: BTreeSet<NodeId> = present.iter().filter_map(|drive| Some(self.drives.get(&drive)?.node)).collect();
+        let is_absent = |row: &DriveRow| row.state != DriveState::Draining && !nodes.contains(&row.node);
+        self.drives.iter().filter(|(_, row)| is_absent(row)).map(|(drive, _)| *drive).collect()
+    }
+
+    /// The profile's scheme, or plain copies if [`Self::plain_copies`] applies.
+    pub fn wanted_scheme(&self, client: &Client, drives: &Drives, profile: ProfileId) -> Scheme {
+        let scheme = self.scheme(profile);
+        match self.plain_copies(client, drives, scheme.geometry) {
+            Some(geometry) => Scheme { geometry, domain: FailureDomain::Drive },
+            None => scheme,
+        }
     }
 
     /// If a standalone server has too few working drives for the tolerance of `requested`, returns a geometry with one full copy
@@ -250,7 +361,7 @@ impl Layout {
                 false => class.drives.keys().copied().filter(|drive| usable.contains(*drive)).collect(),
             };
             let is_complete = own.count() == class.drives.len();
-            if own.count() >= drives_min && (is_complete || self.is_sufficient(&own, &usable, self.geometry(profile))) {
+            if own.count() >= drives_min && (is_complete || self.is_sufficient(&own, &usable, self.scheme(profile))) {
                 return (class.ring(), own);
             }
         }
@@ -258,31 +369,77 @@ impl Layout {
     }
 
     /// Like [`Self::select`], but omits failed and full drives, and also slow or probably full ones if the stripe can do without
-    /// them.
-    pub(crate) fn targets(
+    /// them. `was_full` says whether a drive that is not usable had no room when it last reported.
+    pub fn targets(
         &self,
         profile: ProfileId,
-        requested: Geometry,
+        wanted: Scheme,
         usable: UsableDrives,
         impaired: ImpairedDrives,
-    ) -> (Arc<Ring>, UsableDrives) {
+        was_full: &dyn Fn(DriveId) -> bool,
+    ) -> Result<WriteTargets, Shortage> {
         if let Some(last) = self.last_targets.lock().get(&profile)
-            && Arc::ptr_eq(&last.usable.0, &usable.0)
+            && last.usable == usable
             && last.impaired == impaired
-            && last.requested == requested
+            && last.wanted == wanted
         {
-            return (last.ring.clone(), last.targets.clone());
+            return Ok(last.targets.clone());
         }
         // Exclude full drives only after the selection, so that writes to a full class do not spill into other classes.
-        let (ring, selected) = self.select(profile, usable.clone().without(&impaired.failed), 0);
-        let selected = selected.without(&impaired.full);
+        let (ring, up) = self.select(profile, usable.clone().without(&impaired.failed), 0);
+        let is_full = |drive| impaired.full.contains(&drive) || (!usable.contains(drive) && was_full(drive));
+        let allowed = self.scheme_for_write(profile, wanted, &up, &is_full)?;
+        let mut drives = up.without(&impaired.full);
         // An earlier refusal for lack of space never fails a write: if the drive is needed, it is tried again.
-        let with_space = selected.clone().without(&impaired.probably_full);
-        let selected = if requested.fit(with_space.count()).is_some() { with_space } else { selected };
-        let targets = self.without_if_safe(selected, &impaired.slow, requested);
-        let cached = CachedTargets { usable, impaired, requested, ring: ring.clone(), targets: targets.clone() };
-        self.last_targets.lock().insert(profile, cached);
-        (ring.clone(), targets)
+        let with_space = drives.clone().without(&impaired.probably_full);
+        if self.shape(with_space.iter()).fit(allowed).is_some() {
+            drives = with_space;
+        }
+        let drives = self.without_if_safe(drives, &impaired.slow, allowed);
+        let scheme = self.shape(drives.iter()).fit(allowed).expect("drives are left out only if the stripe still fits");
+        let targets = WriteTargets { ring: ring.clone(), drives, scheme };
+        // A smaller failure domain depends on `was_full`, which is not part of the key.
+        if scheme.domain == wanted.domain {
+            self.last_targets
+                .lock()
+                .insert(profile, CachedTargets { usable, impaired, wanted, targets: targets.clone() });
+        }
+        Ok(targets)
+    }
+
+    /// The scheme of a stripe that is written to the drives that are `up` and not full. The first row that applies decides.
+    ///
+    /// | The stripe fits within its limit            | Result                                           |
+    /// |---------------------------------------------|--------------------------------------------------|
+    /// | on the drives that are up and have room     | It is narrowed as far as necessary               |
+    /// | with all nodes up, only by using full drives | It is refused, because that does not end by itself |
+    /// | otherwise                                   | It exceeds the limit, and repair spreads it later |
+    pub fn scheme_for_write(
+        &self,
+        profile: ProfileId,
+        wanted: Scheme,
+        up: &UsableDrives,
+        is_full: &dyn Fn(DriveId) -> bool,
+    ) -> Result<Scheme, Shortage> {
+        let with_room = self.shape(up.iter().filter(|drive| !is_full(*drive)));
+        if let Some(scheme) = with_room.fit(wanted) {
+            return Ok(scheme);
+        }
+        let shortage = if up.iter().any(is_full) { Shortage::Space } else { Shortage::Drives };
+        if wanted.domain == FailureDomain::Drive {
+            return Err(shortage);
+        }
+        let mut all_up: BTreeSet<DriveId> = up.iter().chain(self.drives_of_absent_nodes(up)).collect();
+        all_up.extend(self.active.drives.keys().copied().filter(|drive| is_full(*drive)));
+        if self.confined.contains(&profile) && up.iter().all(|drive| self.belongs(profile, drive)) {
+            all_up.retain(|drive| self.drives[drive].class.as_deref() == self.drive_class(profile));
+        }
+        // The cluster may have too few nodes or zones even when all are up.
+        let domain = self.shape(all_up.iter().copied()).fit_or_lower(wanted).ok_or(shortage)?.domain;
+        all_up.retain(|drive| !is_full(*drive));
+        let with_all_up = self.shape(all_up).fit(Scheme { domain, ..wanted }).ok_or(Shortage::Space)?;
+        // The stripe is no wider than with all nodes up, so that copying suffices to spread it.
+        with_room.fit_or_lower(with_all_up).ok_or(shortage)
     }
 
     fn usable(&self, is_writable: impl Fn(&DriveId) -> bool) -> UsableDrives {
@@ -295,16 +452,22 @@ impl Layout {
         last.get_or_insert_with(|| (check(), Instant::now())).0.clone()
     }
 
-    /// Estimates how many bytes of objects still fit in `profile` with `geometry`. `space` lists the drives that accept writes.
+    /// Estimates how many bytes of objects still fit in `profile` with the scheme `wanted`. `space` lists the drives that accept
+    /// writes, or would if they had room.
     pub fn capacity(
         &self,
         profile: ProfileId,
-        geometry: Geometry,
+        wanted: Scheme,
         space: &BTreeMap<DriveId, DriveSpace>,
     ) -> UsableCapacity {
         let writable = space.keys().copied().filter(|drive| self.is_active(*drive)).collect();
-        let (ring, selected) = self.select(profile, writable, 0);
-        capacity::estimate(ring, geometry, selected.iter().map(|drive| (drive, space[&drive])).collect())
+        let (ring, up) = self.select(profile, writable, 0);
+        let geometry_on = |with_room: &BTreeMap<DriveId, DriveSpace>| {
+            let is_full = |drive| up.contains(drive) && !with_room.contains_key(&drive);
+            self.scheme_for_write(profile, wanted, &up, &is_full).ok().map(|scheme| scheme.geometry)
+        };
+        let drives = up.iter().map(|drive| (drive, space[&drive])).collect();
+        capacity::estimate(ring, wanted.geometry.tolerance(), &geometry_on, drives)
     }
 
     pub fn drive_class(&self, profile: ProfileId) -> Option<&str> {
@@ -315,54 +478,53 @@ impl Layout {
         self.classes.get(self.drive_class(profile)?)
     }
 
-    fn is_sufficient(&self, class: &UsableDrives, all: &UsableDrives, requested: Geometry) -> bool {
-        let (own, possible) = (self.survived(class, requested), self.survived(all, requested));
-        own.zip(possible).is_some_and(|(own, possible)| own.0 >= possible.0.min(1) && own.1 >= possible.1.min(1))
-    }
-
-    /// Whether stripes of `to` on these drives survive as many node and zone failures as those of `from`.
-    pub fn keeps_failure_domains(&self, mut drives: BTreeSet<DriveId>, from: Geometry, to: Geometry) -> bool {
-        drives.retain(|drive| self.is_active(*drive));
-        let drives = UsableDrives(Arc::new(drives));
-        let (nodes_before, zones_before) = self.survived(&drives, from).unwrap_or_default();
-        self.survived(&drives, to).is_some_and(|(nodes, zones)| nodes >= nodes_before && zones >= zones_before)
+    fn is_sufficient(&self, class: &UsableDrives, all: &UsableDrives, wanted: Scheme) -> bool {
+        let (Some(own), Some(possible)) = (self.survived(class.iter(), wanted), self.survived(all.iter(), wanted))
+        else {
+            return false;
+        };
+        own.is_at_least(Survived { nodes: possible.nodes.min(1), zones: possible.zones.min(1) })
     }
 
     /// Whether stripes of the profile `to` survive fewer node or zone failures than those of `from`, with all active drives.
     pub fn loses_failure_domains(&self, from: ProfileId, to: ProfileId) -> bool {
         let [before, after] = [from, to].map(|profile| {
-            let (_, drives) = self.select(profile, self.active.drives.keys().copied().collect(), 0);
-            self.survived(&drives, self.geometry(profile)).unwrap_or_default()
+            let (_, drives) = self.select(profile, self.active.all(), 0);
+            self.survived(drives.iter(), self.scheme(profile)).unwrap_or_default()
         });
-        after.0 < before.0 || after.1 < before.1
+        !after.is_at_least(before)
     }
 
-    /// How many node failures and how many zone failures a stripe on these drives survives. `None` if the drives are too few.
-    fn survived(&self, drives: &UsableDrives, requested: Geometry) -> Option<(usize, usize)> {
-        let geometry = requested.fit(drives.count())?;
-        let each = || drives.0.iter().map(|drive| &self.active.drives[drive]);
-        Some((
-            losses_survived(each().map(|it| it.node), geometry),
-            losses_survived(each().map(|it| &it.zone), geometry),
-        ))
+    /// What a new stripe on these drives survives. `None` if the drives are too few.
+    pub fn survived(&self, drives: impl IntoIterator<Item = DriveId>, wanted: Scheme) -> Option<Survived> {
+        let shape = self.shape(drives);
+        shape.survived(shape.fit_or_lower(wanted)?.geometry)
     }
 
     /// Excludes the `avoided` drives, unless stripes would then tolerate fewer node or zone failures, or not fit at
     /// all.
-    pub fn without_if_safe(
-        &self,
-        usable: UsableDrives,
-        avoided: &BTreeSet<DriveId>,
-        requested: Geometry,
-    ) -> UsableDrives {
+    pub fn without_if_safe(&self, usable: UsableDrives, avoided: &BTreeSet<DriveId>, wanted: Scheme) -> UsableDrives {
         if avoided.is_empty() {
             return usable;
         }
         let fewer = usable.clone().without(avoided);
-        match self.survived(&fewer, requested).zip(self.survived(&usable, requested)) {
-            Some(((nodes, zones), (nodes_with, zones_with))) if nodes >= nodes_with && zones >= zones_with => fewer,
+        match self.survived(fewer.iter(), wanted).zip(self.survived(usable.iter(), wanted)) {
+            Some((without, with)) if without.is_at_least(with) => fewer,
             _ => usable,
         }
+    }
+
+    pub fn active_drives(&self) -> UsableDrives {
+        self.active.all()
+    }
+
+    /// The active drives, and the lost ones, which may return or be replaced.
+    pub fn active_or_lost_drives(&self) -> impl Iterator<Item = DriveId> {
+        self.drives.keys().copied().filter(|&drive| !self.is_draining(drive))
+    }
+
+    pub fn is_draining(&self, drive: DriveId) -> bool {
+        self.drives.get(&drive).is_some_and(|row| row.state == DriveState::Draining)
     }
 
     /// Whether the log allows new data on the drive.
@@ -392,16 +554,6 @@ impl UsableDrives {
     }
 }
 
-/// The number of failure domains (nodes or zones) that an evenly spread stripe can lose. `domains` yields each drive's
-/// domain.
-fn losses_survived<D: Ord>(domains: impl Iterator<Item = D>, geometry: Geometry) -> usize {
-    let mut drives: BTreeMap<D, usize> = BTreeMap::new();
-    domains.for_each(|domain| *drives.entry(domain).or_default() += 1);
-    let holds = |most: &usize| drives.values().map(|drives| drives.min(most)).sum::<usize>() >= geometry.positions();
-    let spread = |most: usize| (0..geometry.positions() as u8).map(move |at| Some(geometry.spread_rank(at) / most));
-    (1..=geometry.parity()).find(holds).map_or(0, |most| geometry.domains_survived(spread(most)))
-}
-
 fn scan_layout_rows(rows: &impl RowSource) -> Result<Vec<(Bytes, Bytes)>, RowError> {
     let mut found = Vec::new();
     for table in TABLES {
@@ -418,95 +570,4 @@ fn invalid_row(key: &[u8]) -> RowError {
 }
 
 #[cfg(test)]
-mod tests {
-    use cairn_core::WallTime;
-    use cairn_state_machine::MapRows;
-
-    use super::*;
-
-    fn rows(states: &[DriveState]) -> MapRows {
-        let mut rows = MapRows::default();
-        let standard = ProfileRow {
-            class: "STANDARD".into(),
-            geometry: Geometry::standard_for(states.len()),
-            drive_class: None,
-            remote: None,
-        };
-        rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), standard.encode());
-        let node = NodeRow {
-            zone: String::new(),
-            joined: WallTime(0),
-            voter: Some(1),
-            no_vote_since: None,
-            address: None,
-            name: None,
-        };
-        rows.0.insert(NodeRow::key(&NodeId(1)), node.encode());
-        for (number, &state) in states.iter().enumerate() {
-            let (since, changed) = (LogIndex(1), WallTime(0));
-            let row = DriveRow { node: NodeId(1), weight: 1, state, since, changed, label: String::new(), class: None };
-            rows.0.insert(DriveRow::key(&DriveId(number as u64)), row.encode());
-        }
-        rows
-    }
-
-    #[test]
-    fn only_active_drives_are_in_the_layout() {
-        use DriveState::{Active, Draining, Lost};
-        let layout = Layout::read(&rows(&[Active, Draining, Active, Lost, Active, Active])).unwrap();
-        assert_eq!(layout.standard.to_string(), "4+2");
-        assert_eq!(layout.ring().count(&|_| true), 4);
-        assert!(layout.is_active(DriveId(0)) && !layout.is_active(DriveId(1)));
-    }
-
-    #[test]
-    fn drives_are_avoided_unless_fault_tolerance_drops() {
-        for (nodes, each, avoided, left) in [(1, 6, 1, 5), (1, 3, 1, 3), (6, 1, 2, 4), (3, 4, 2, 10), (3, 4, 3, 12)] {
-            let mut layout = Layout::read(&rows(&vec![DriveState::Active; nodes * each])).unwrap();
-            layout.active.drives.values_mut().for_each(|it| it.node = NodeId(it.drive.0 / each as u64));
-            let (all, avoided) = (layout.active.all(), (0..avoided).map(DriveId).collect());
-            assert_eq!(
-                layout.without_if_safe(all, &avoided, "4+2".parse().unwrap()).count(),
-                left,
-                "{nodes} nodes of {each}"
-            );
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn writes_to_many_drives_share_their_targets_until_something_changes() {
-        let layout = Layout::read(&rows(&[DriveState::Active; 100])).unwrap();
-        let targets = |unwritable, slow| {
-            let impaired = ImpairedDrives { slow: [DriveId(slow)].into(), ..ImpairedDrives::default() };
-            let usable = layout.usable(|drive| *drive != DriveId(unwritable));
-            layout.targets(ProfileId::STANDARD, layout.standard, usable, impaired).1
-        };
-        let excluded =
-            |targets: UsableDrives| (0..100).filter(|id| !targets.contains(DriveId(*id))).collect::<Vec<_>>();
-        assert!(Arc::ptr_eq(&targets(1, 7).0, &targets(1, 7).0));
-        assert_eq!(excluded(targets(2, 8)), [1, 8]);
-        tokio::time::advance(2 * CHECK_AGE_MAX).await;
-        assert_eq!(excluded(targets(2, 8)), [2, 8]);
-    }
-
-    #[test]
-    fn wider_stripe_keeps_failure_domains_only_with_enough_nodes() {
-        for (nodes, keeps) in [(1, true), (2, false), (3, true)] {
-            let mut layout = Layout::read(&rows(&[DriveState::Active; 3])).unwrap();
-            layout.active.drives.values_mut().for_each(|it| it.node = NodeId(it.drive.0 % nodes));
-            let [mirror, wider] = [2, 3].map(Geometry::standard_for);
-            assert_eq!(
-                layout.keeps_failure_domains(layout.active.all().iter().collect::<BTreeSet<_>>(), mirror, wider),
-                keeps,
-                "{nodes} nodes"
-            );
-        }
-    }
-
-    #[test]
-    fn missing_standard_profile_is_an_error() {
-        let mut rows = rows(&[DriveState::Active]);
-        rows.0.remove(&ProfileRow::key(&ProfileId::STANDARD));
-        assert!(Layout::read(&rows).is_err());
-    }
-}
+mod tests;

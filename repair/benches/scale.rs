@@ -56,7 +56,7 @@ fn ring(drives: impl Iterator<Item = u64>) -> Ring {
 
 fn placed(ring: &Ring, counter: u64) -> Vec<DriveId> {
     let stripe = StripeId(WriteId { session: SessionId(1), counter });
-    ring.place(stripe, GEOMETRY.positions(), &|_| true).unwrap()
+    ring.place(stripe, GEOMETRY, &|_| true).unwrap()
 }
 
 /// An encoded stripe row and its chunk locations.
@@ -183,7 +183,7 @@ impl ChunkStore for ConsistentDrive {
 
 fn topology(drives: &[(u64, DriveState)]) -> MapRows {
     let mut rows = MapRows::default();
-    let profile = ProfileRow { class: "STANDARD".into(), geometry: GEOMETRY, drive_class: None, remote: None };
+    let profile = ProfileRow::new("STANDARD", GEOMETRY);
     rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), profile.encode());
     for node in 0..NODES {
         let row = NodeRow {

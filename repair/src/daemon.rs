@@ -332,7 +332,7 @@ impl MainLoop {
         self.watched.clear();
         let deps = &self.deps;
         // If the lease cannot be checked, clear the status so that stale figures are not trusted.
-        let leadership = match lease::acquire(&deps.client).await {
+        let leadership = match lease::acquire(&deps.client, deps.peers.as_deref()).await {
             Ok(leadership) => leadership,
             Err(error) => {
                 deps.status.set_leadership(Leadership::Unknown);

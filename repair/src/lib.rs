@@ -12,8 +12,8 @@
 //! - [`daemon`]: the main loop. It runs on every node, but only the holder of the [`lease`] acts
 //! - `supervise`: declares failed drives and those of dead nodes lost, and reactivates those that return
 //! - [`scan`]: finds missing, corrupt and orphaned chunks
-//! - [`stream`]: finds the positions to rebuild, drain or rebalance, and hands them out, the most urgent first
-//! - [`plan`]: describes work as data and validates it; decides on geometries, drains and rebalancing
+//! - [`stream`]: finds the positions to rebuild, drain, spread or rebalance, and hands them out, the most urgent first
+//! - [`plan`]: describes work as data and validates it; decides on geometries, drains, spreading and rebalancing
 //! - [`execute`]: rebuilds and moves chunks, re-encodes, packs and compacts stripes
 //! - [`gc`]: garbage collection of chunks, manifests and upload parts
 //! - [`recovery`]: after a disaster recovery, adopts data that had been moved and salvages newer objects

@@ -5,15 +5,17 @@ pub mod geometry;
 pub mod rebalance;
 pub mod relocation;
 pub mod space;
+pub mod spread;
 
 use std::collections::HashSet;
 use std::time::Duration;
 
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
-use cairn_core::{ChunkName, DriveId, Geometry, StripeId};
+use cairn_core::{ChunkName, DriveId, FailureDomain, Geometry, StripeId};
 use cairn_state_machine::rows::stripe::StripeRow;
 
+use self::geometry::ReshapeTarget;
 use crate::scan::broken::Rescue;
 
 /// A chunk that no stripe references.
@@ -34,6 +36,9 @@ pub struct Reshape {
     pub extents: u32,
     pub bytes: u64,
     pub to: Geometry,
+    /// Set if `to` was fitted to the drives that are not nearly full, for this failure domain. The new stripe then uses no other
+    /// drive, unless it frees as much there.
+    pub fitted_for: Option<FailureDomain>,
 }
 
 impl Reshape {
@@ -42,10 +47,10 @@ impl Reshape {
         row: StripeRow,
         missing: &[u8],
         unreachable: &[u8],
-        to: Geometry,
+        target: ReshapeTarget,
     ) -> Self {
         let margin = row.shape.geometry.margin(missing.iter().chain(unreachable).copied()).max(0) as u8;
-        Self { stripe, row, margin, extents: 0, bytes: 0, to }
+        Self { stripe, row, margin, extents: 0, bytes: 0, to: target.geometry, fitted_for: target.fitted_for }
     }
 
     /// Least redundancy first, then oldest.
@@ -162,7 +167,8 @@ pub(crate) fn batches_except(reshapes: Vec<Reshape>, alone: fn(&Reshape) -> bool
     for reshape in reshapes {
         let own = (reshape.extents as usize, reshape.bytes, reshape.row.shape.data_bytes());
         let shares = |other: &Reshape| {
-            let target = |reshape: &Reshape| (reshape.to, reshape.row.profile, reshape.is_endangered());
+            let target =
+                |reshape: &Reshape| (reshape.to, reshape.fitted_for, reshape.row.profile, reshape.is_endangered());
             !alone(other) && !alone(&reshape) && target(other) == target(&reshape)
         };
         let fits = extents + own.0 <= STRIPE_EXTENTS_MAX
@@ -187,7 +193,7 @@ pub(crate) fn batches_except(reshapes: Vec<Reshape>, alone: fn(&Reshape) -> bool
 pub enum PlanError {
     #[error("{0} is planned twice")]
     Duplicate(StripeId),
-    /// A re-encoding would keep the geometry or reduce the redundancy.
+    /// A re-encoding would keep the geometry without spreading the stripe, or reduce the redundancy.
     #[error("re-encoding {0} as {1} would not improve it")]
     NoImprovement(StripeId, Geometry),
     /// A planned stripe references a chunk listed as an orphan.
@@ -199,8 +205,9 @@ pub enum PlanError {
 pub fn check(plan: &Plan) -> Result<(), PlanError> {
     let mut seen = HashSet::new();
     let mut live = HashSet::new();
-    for Reshape { stripe, row, to, .. } in &plan.reshapes {
-        if to.tolerance() < row.shape.geometry.tolerance() || *to == row.shape.geometry {
+    for Reshape { stripe, row, to, fitted_for, .. } in &plan.reshapes {
+        let is_unchanged = *to == row.shape.geometry && fitted_for.is_none();
+        if to.tolerance() < row.shape.geometry.tolerance() || is_unchanged {
             return Err(PlanError::NoImprovement(*stripe, *to));
         }
         if !seen.insert(*stripe) {

@@ -43,7 +43,9 @@ pub mod sender;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
+use cairn_core::chunk_store::DriveHealth;
 use cairn_core::{ChunkName, DriveId, Drives, Geometry, StripeId, WallTime};
 use cairn_metadata::{ReadError, query};
 use cairn_placement::Layout;
@@ -66,9 +68,10 @@ use self::reshapes::ReshapeCursor;
 use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::gc::condemn::OrphanSink;
-use crate::plan::geometry::{GeometryPolicy, StripeAction, is_sufficient};
-use crate::plan::relocation::Relocator;
+use crate::plan::geometry::{Exposure, GeometryPolicy, StripeAction, is_sufficient};
+use crate::plan::relocation::{Priority, Relocator};
 use crate::plan::space::{self, DriveHeadroom};
+use crate::plan::spread::{Obstacle, Spreader};
 use crate::plan::{Orphan, PLAN_RESHAPES_MAX, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::scan::drive_timers::DriveStateTimers;
@@ -149,7 +152,7 @@ struct ScanState<'a> {
     states: BTreeMap<DriveId, DriveRow>,
     numbers: DriveNumbers,
     draining: BTreeSet<DriveId>,
-    layout: Layout,
+    layout: Arc<Layout>,
     rebalances: bool,
     damaged: &'a DamagedChunks,
     now: WallTime,
@@ -167,7 +170,8 @@ impl<'a> ScanState<'a> {
         let mut draining = probe::to_evacuate(input.drives, input.config);
         draining.extend(states.iter().filter(|(_, row)| row.state == DriveState::Draining).map(|(id, _)| *id));
         let ScanInput { rebalances, damaged, now, .. } = *input;
-        Ok(Self { states, numbers, draining, layout: Layout::read(rows)?, rebalances, damaged, now, backup: None })
+        let layout = Arc::new(Layout::read(rows)?);
+        Ok(Self { states, numbers, draining, layout, rebalances, damaged, now, backup: None })
     }
 
     async fn is_backup_stripe(&mut self, rows: &(impl RowSource + Sync), id: StripeId) -> Result<bool, RowError> {
@@ -308,9 +312,16 @@ fn geometry_policy(
     let ScanInput { drives, now, config, .. } = *input;
     let accepts_writes = |drive| drives.get(drive).is_ok_and(|store| store.writable().is_ok());
     let states = without_waived_delays(rows, state.states.clone())?;
-    let policy = GeometryPolicy::new(standard_geometry(rows)?, &states, accepts_writes, now, config);
-    let policy = policy.with_profiles(query::profiles(rows)?.into_iter().map(|(id, row)| (id, row.geometry)));
-    Ok(policy.with_classes(&state.layout, &states).with_detached(drives.detached()))
+    let spreader = Spreader::measure(state.layout.clone(), drives);
+    let policy = GeometryPolicy::new(spreader, &states, accepts_writes, now, config);
+    let headroom = headroom(rows, drives, policy.usable().iter().copied())?;
+    let is_space_short = policy.usable().iter().any(|&drive| drives.get(drive).is_ok_and(|it| is_short(&it.health())));
+    Ok(policy.with_space(&headroom, is_space_short).with_detached(drives.detached()))
+}
+
+/// Whether chunks take more than two thirds of the space that a drive has for them.
+fn is_short(health: &DriveHealth) -> bool {
+    health.allocated_bytes / 2 > health.available_bytes
 }
 
 /// Re-encoding is delayed after a drive changes state. An operator's request for a scan or a rebalance skips that delay.
@@ -421,7 +432,7 @@ impl ScanResult {
             let responding = scanners.iter().filter(|(_, it)| *it == DriveScanner::Responding).map(|(drive, _)| *drive);
             let (_, selected) =
                 layout.select(*profile, responding.filter(|it| policy.usable().contains(it)).collect(), 0);
-            selected.count() >= layout.geometry(*profile).positions()
+            layout.shape(selected.iter()).holds(layout.scheme(*profile))
                 && is_sufficient(&layout, *profile, None, states.keys().copied(), &selected)
         };
         let profiles = query::profiles(rows)?.into_iter().map(|(profile, _)| profile);
@@ -485,21 +496,49 @@ impl ScanResult {
             self.redundancy.damage.add(placed.drive, ChunkName { stripe: id, position, write: placed.write });
         }
         let ScanState { states, draining, layout, rebalances, .. } = state;
-        let rebalance = rebalances.then_some(layout);
         let is_misplaced = layout.is_misplaced(row);
         self.redundancy.stripes_misplaced += u64::from(is_misplaced);
-        let action = match policy.action(row, &missing, &unreachable, is_misplaced && *rebalances) {
+        let exposure = policy.exposure(id, row, &missing);
+        self.count_exposure(policy.spreader(), row, exposure);
+        let action = match policy.action(row, &missing, &unreachable, exposure, is_misplaced && *rebalances) {
             // Too few whole chunks are intact, but at every block offset enough chunks have an intact block, so a rebuild works.
             StripeAction::Keep if !missing.is_empty() && health.is_readable() => StripeAction::Rebuild,
             action => action,
         };
         let needs_repair = self.plan_repair(policy, id, row, &missing, &unreachable, action);
-        if !needs_repair
-            && let Some((why, moves)) =
-                (Relocator { states, draining, usable: policy.usable(), rebalance }).moves(id, row)
-        {
-            self.backlog.count(why.job(), Amount::of(moves.len(), row.shape.chunk_bytes));
+        // The copies of an exposed stripe do not wait for a re-encoding, which may lack space.
+        if needs_repair && exposure != Exposure::Copy {
+            return;
         }
+        let relocator = Relocator {
+            states,
+            draining,
+            usable: policy.usable(),
+            spreader: Some(policy.spreader()),
+            may_improve: true,
+            rebalances: *rebalances,
+        };
+        if let Some((why, moves)) = relocator.moves(id, row) {
+            self.backlog.count(why.job(), Amount::of(moves.len(), row.shape.chunk_bytes));
+            self.redundancy.stripes_to_improve += u64::from(why == Priority::Rebalance);
+        }
+    }
+
+    fn count_exposure(&mut self, spreader: &Spreader, row: &StripeRow, exposure: Exposure) {
+        let exposed = &mut self.redundancy.exposed;
+        match exposure {
+            Exposure::None => return,
+            Exposure::Copy => exposed.to_copy += 1,
+            Exposure::Reencode(_) | Exposure::Blocked(Obstacle::NodeDown) => {}
+            Exposure::Blocked(Obstacle::Space) => exposed.bytes_without_room += spreader.excess_bytes(row),
+            Exposure::Blocked(Obstacle::TooFewDomains) => {
+                exposed.lacking_domains.insert(row.profile());
+            }
+            Exposure::NeedsConsent => {
+                exposed.needing_consent.insert(row.profile());
+            }
+        }
+        exposed.total += 1;
     }
 
     /// Returns a stripe's missing positions, and a bitmap of those on unresponsive drives.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use cairn_core::lock::RwLock;
 use cairn_core::{DriveId, Geometry, LogIndex, WallTime, watch};
 use cairn_jobs::Context;
+use cairn_state_machine::rows::profile::ProfileId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -55,6 +56,9 @@ pub struct Redundancy {
     pub stripes_reshaped: u64,
     /// Stripes with a chunk outside the drive class of their profile.
     pub stripes_misplaced: u64,
+    pub exposed: ExposedStripes,
+    /// Stripes whose chunks are to be moved although no failure domain requires it.
+    pub stripes_to_improve: u64,
     /// Stripes to be re-encoded to fit the drives, now or after the stabilization delay.
     pub stripes_to_reshape: u64,
     /// Stripes that cannot be rebuilt or re-encoded without another drive or more space.
@@ -72,6 +76,19 @@ pub struct Redundancy {
     pub ranges_compared: u64,
     /// Ranges whose hash differed and that had to be listed.
     pub ranges_listed: u64,
+}
+
+/// The complete stripes that do not survive the failure domain of their profile, by what they wait for.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExposedStripes {
+    pub total: u64,
+    pub to_copy: u64,
+    /// The size of the chunks for which no other node or zone has room.
+    pub bytes_without_room: u64,
+    /// The profiles whose stripes are re-encoded only after an operator's command.
+    pub needing_consent: BTreeSet<ProfileId>,
+    /// The profiles with stripes that no geometry of their tolerance could spread, because the nodes or zones are too few.
+    pub lacking_domains: BTreeSet<ProfileId>,
 }
 
 impl Redundancy {

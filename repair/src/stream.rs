@@ -1,4 +1,4 @@
-//! The repair stream: rebuilds, drains and rebalances, independently of the reconciliation scan (`docs/design/repair.md#from-a-failure-to-full-redundancy`).
+//! The repair stream: rebuilds, drains, spreads and rebalances, independently of the reconciliation scan (`docs/design/repair.md#from-a-failure-to-full-redundancy`).
 //!
 //! ```text
 //! cursor over the stripe rows (lost and draining drives) --+
@@ -34,7 +34,8 @@ use crate::daemon::{RETRY_BACKOFF_FACTOR, RepairDeps};
 use crate::error::RepairError;
 use crate::execute::move_position::Mover;
 use crate::lease;
-use crate::plan::relocation::StripeMove;
+use crate::plan::relocation::{Priority, StripeMove};
+use crate::plan::spread::Spreader;
 use crate::scan::PAGE;
 use crate::scan::damage::chunk_at;
 use crate::scan::probe::to_evacuate;
@@ -223,12 +224,18 @@ impl RepairStream {
         situation.readable = &situation.attached & &unavailable.attached_drives;
         situation.unresponsive =
             situation.states.keys().copied().filter(|&it| unavailable.is_unresponsive(it)).collect();
-        // Do not rebalance while a drive is unresponsive: it will soon return or be declared lost. Nor during a recovery: nodes
-        // are still joining, and no old copy would be freed.
+        // Nothing is spread during a recovery: nodes are still joining, and no old copy would be freed.
+        if settings.is_recovering {
+            return Ok(situation);
+        }
         let (scan, RepairSettingsRow { rebalance, .. }) = (status.redundancy(), settings.repair);
-        if rebalance.is_some() && scan.as_of_index >= rebalance && scan.drives_unlisted == 0 && !settings.is_recovering
-        {
-            situation.rebalance = Some(mover.layout.clone());
+        situation.has_exposed = scan.exposed.to_copy > 0;
+        // Optional moves wait while a drive is unresponsive: it will soon return or be declared lost.
+        situation.may_improve = scan.drives_unlisted == 0;
+        situation.rebalances = rebalance.is_some() && scan.as_of_index >= rebalance;
+        let has_optional_moves = situation.rebalances || scan.stripes_to_improve > 0;
+        if situation.has_exposed || (situation.may_improve && has_optional_moves) {
+            situation.spreader = Some(Spreader::measure(mover.layout.clone(), drives));
         }
         Ok(situation)
     }
@@ -260,6 +267,9 @@ impl RepairStream {
                     }
                     return Ok(Some(delay));
                 } else {
+                    if priority == Priority::Spread {
+                        self.precedence.claim_for_repair();
+                    }
                     if round.jobs.insert(job) {
                         // Publish an estimate now, because the scan that counts the work exactly may take much longer.
                         let left = if round.has_sweep { round.situation.backlog.of(job) } else { amount };

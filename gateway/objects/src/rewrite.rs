@@ -208,16 +208,7 @@ mod tests {
     fn extents_match_profile_only_with_enough_parity() {
         let mut rows = MapRows::default();
         for (id, class, geometry) in [(ProfileId::STANDARD, "STANDARD", "4+2"), (THIN, "THIN", "5+1")] {
-            put(
-                &mut rows,
-                &id,
-                &ProfileRow {
-                    class: class.into(),
-                    geometry: geometry.parse().unwrap(),
-                    drive_class: None,
-                    remote: None,
-                },
-            );
+            put(&mut rows, &id, &ProfileRow { remote: None, ..ProfileRow::new(class, geometry.parse().unwrap()) });
         }
         let content = Content::Ranges(vec![
             extent(&mut rows, 1, ProfileId::STANDARD, None),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{DriveId, Drives, Geometry};
+use cairn_core::{DriveId, Drives, FailureDomain, Geometry, NodeId};
 use cairn_metadata::{Client, query};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
@@ -17,6 +17,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use crate::scan::drive_states;
+use crate::supervise::zones;
 use crate::throttle::RateLimiter;
 use crate::throttle::headroom::Headroom;
 
@@ -27,6 +28,8 @@ pub(crate) struct Settings {
     /// The drive class of each drive, and then of each profile.
     classes: Vec<Option<String>>,
     geometries: Vec<Geometry>,
+    domains: Vec<Option<FailureDomain>>,
+    zones: BTreeMap<NodeId, String>,
     pub repair: RepairSettingsRow,
     pub is_recovering: bool,
 }
@@ -35,7 +38,8 @@ impl Settings {
     /// Whether both settings require the same chunks to move.
     pub fn has_same_work(&self, other: &Self) -> bool {
         let work = |it: &Self| (it.repair.paused, it.repair.rebalance, it.is_recovering);
-        self.drives == other.drives && self.classes == other.classes && work(self) == work(other)
+        let has_same_domains = self.domains == other.domains && self.zones == other.zones;
+        self.drives == other.drives && self.classes == other.classes && has_same_domains && work(self) == work(other)
     }
 
     pub fn read(rows: &impl RowSource) -> Result<Self, RowError> {
@@ -43,9 +47,11 @@ impl Settings {
             drive_states(rows)?.into_iter().map(|(drive, row)| ((drive, row.state), row.class)).unzip();
         let profiles = query::profiles(rows)?;
         let geometries = profiles.iter().map(|(_, row)| row.geometry).collect();
+        let domains = profiles.iter().map(|(_, row)| row.domain).collect();
         classes.extend(profiles.into_iter().map(|(_, row)| row.drive_class));
         let repair = RepairSettingsRow::get(rows, &())?.unwrap_or_default();
-        Ok(Self { drives, classes, geometries, repair, is_recovering: RecoveryRow::unfinished(rows)?.is_some() })
+        let is_recovering = RecoveryRow::unfinished(rows)?.is_some();
+        Ok(Self { drives, classes, geometries, domains, zones: zones(rows)?, repair, is_recovering })
     }
 
     /// Whether any active drive has used up its headroom.

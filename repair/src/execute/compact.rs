@@ -120,7 +120,7 @@ fn stripe_rows(rows: &impl RowSource, stripe: StripeId) -> Result<Option<(Stripe
 fn candidate(stripe: StripeId, row: StripeRow, live: StripeLiveRow) -> Reshape {
     let margin = row.shape.geometry.tolerance() as u8;
     let to = row.shape.geometry;
-    Reshape { stripe, row, margin, extents: live.extents, bytes: live.bytes, to }
+    Reshape { stripe, row, margin, extents: live.extents, bytes: live.bytes, to, fitted_for: None }
 }
 
 fn is_shared(row: &StripeRow) -> bool {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::lock::Mutex;
-use cairn_core::{DriveId, NodeId, Ring, StripeId};
+use cairn_core::{DriveId, NodeId, Ring, Scheme, StripeId};
 use cairn_erasure::StripePlacement;
 use cairn_placement::{Layout, StripePlacer, placement_of};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
@@ -19,10 +19,11 @@ use crate::daemon::RepairDeps;
 use crate::error::RepairError;
 use crate::execute::failpoints::Failpoint;
 use crate::plan::relocation::{PositionMove, Priority, StripeMove};
+use crate::plan::spread::keeps_limit;
 use crate::scan::drive_states;
 use crate::supervise::zones;
 use crate::throttle::Urgency;
-use crate::throttle::headroom::spare_bytes;
+use crate::throttle::headroom::{room_bytes, spare_bytes};
 
 /// Maximum number of target drives tried per position.
 const TARGETS_MAX: usize = 4;
@@ -212,20 +213,60 @@ impl Mover {
         let usable = |drive: DriveId| {
             self.layout.is_active(drive) && excluded.get(&drive).is_none_or(|until| *until <= now) && has_space(drive)
         };
-        let next = |usable: &dyn Fn(DriveId) -> bool| self.next_drive(stripe, row, (position, &others), usable);
-        let target = match to.filter(|to| others.iter().all(|(_, other)| other != to) && usable(*to)) {
-            None if to.is_none() || matches!(reason, MoveReason::Adopt(_)) => next(&usable).map(|first| {
-                // An overloaded node is bypassed, unless the stripe would then tolerate fewer failures.
-                let overloaded = self.dispatcher.overloaded();
-                let is_free = |drive: DriveId| !overloaded.contains(&self.node(drive));
-                let other = if is_free(first) { None } else { next(&|drive| is_free(drive) && usable(drive)) };
-                let risks = |drive| self.risks(row, position, drive);
-                let other = other.filter(|&other| self.layout.belongs(row.profile(), other));
-                other.filter(|&other| risks(other).iter().zip(risks(first)).all(|(a, b)| *a <= b)).unwrap_or(first)
+        let has_room = |drive: DriveId| {
+            let store = self.deps.drives.get(drive);
+            store.is_ok_and(|store| room_bytes(&store.health()) >= u64::from(row.shape.chunk_bytes))
+        };
+        let is_within = |drive: DriveId| keeps_limit(&self.layout, row, position, drive);
+        let choose = |usable: &dyn Fn(DriveId) -> bool| self.choose(stripe, row, (position, &others), usable);
+        let requested = to.filter(|to| others.iter().all(|(_, other)| other != to) && usable(*to));
+        let target = match (reason, to) {
+            (MoveReason::Adopt(_), _) => requested.or_else(|| choose(&usable)),
+            // Any drive of the planned node spreads the stripe equally well.
+            (MoveReason::Planned(Priority::Spread), Some(to)) => {
+                let is_equal = |drive| self.node(drive) == self.node(to) && usable(drive) && has_room(drive);
+                requested.filter(|&to| has_room(to)).or_else(|| choose(&is_equal)).filter(|&drive| is_within(drive))
+            }
+            // Check the limit again, because an earlier move of the plan may have failed.
+            (MoveReason::Planned(_), Some(_)) => requested.filter(|&to| is_within(to)),
+            (MoveReason::Planned(priority), None) => choose(&usable).filter(|&drive| is_within(drive)).or_else(|| {
+                // Chunks beyond the limit must move again later, so they never make a drive nearly full.
+                let may_exceed = self.may_exceed_limit(row, position, priority);
+                choose(&|drive| usable(drive) && (is_within(drive) || (may_exceed && has_room(drive))))
             }),
-            requested => requested,
         };
         target.ok_or(RepairError::NoDrive(stripe))
+    }
+
+    /// Whether a chunk may go to a node or zone that holds as many as the stripe can lose, if no other drive can take it. A
+    /// missing or endangered chunk may, because the stripe is then still safer than without it. A drain waits instead, unless
+    /// no geometry could keep the limit.
+    fn may_exceed_limit(&self, row: &StripeRow, position: u8, priority: Priority) -> bool {
+        if priority != Priority::Drain || !self.layout.is_draining(row.positions[usize::from(position)].drive) {
+            return true;
+        }
+        let scheme = Scheme { geometry: row.shape.geometry, domain: self.layout.scheme(row.profile()).domain };
+        self.layout.shape(self.layout.expected_drives_of(row.profile())).fit(scheme).is_none()
+    }
+
+    /// Like [`Self::next_drive`], but bypasses an overloaded node, unless the stripe would then tolerate fewer failures.
+    fn choose(
+        &self,
+        stripe: StripeId,
+        row: &StripeRow,
+        (position, others): (u8, &[(u8, DriveId)]),
+        usable: &dyn Fn(DriveId) -> bool,
+    ) -> Option<DriveId> {
+        let first = self.next_drive(stripe, row, (position, others), usable)?;
+        let overloaded = self.dispatcher.overloaded();
+        let is_free = |drive: DriveId| !overloaded.contains(&self.node(drive));
+        if is_free(first) {
+            return Some(first);
+        }
+        let other = self.next_drive(stripe, row, (position, others), &|drive| is_free(drive) && usable(drive));
+        let risks = |drive| self.risks(row, position, drive);
+        let other = other.filter(|&other| self.layout.belongs(row.profile(), other));
+        other.filter(|&other| risks(other).iter().zip(risks(first)).all(|(a, b)| *a <= b)).or(Some(first))
     }
 
     /// Chooses a drive from the ring of the stripe's drive class. Falls back to the ring of all drives if the class has no usable

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::lock::Mutex;
-use cairn_core::{DriveId, Geometry, NodeId, StripeId, StripeShape};
-use cairn_placement::{Layout, PlaceError, StripePlacer};
+use cairn_core::{DriveId, FailureDomain, Geometry, NodeId, Ring, Scheme, StripeId, StripeShape};
+use cairn_placement::{ImpairedDrives, Layout, PlaceError, Shortage, StripePlacer, UsableDrives};
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::PlacedChunk;
@@ -38,10 +38,12 @@ use crate::execute::worker::MoveWorker;
 use crate::execute::worker::rewrite::{RewriteOutcome, RewriteReport, RewriteTask, Source, TargetFault};
 use crate::plan::Reshape;
 use crate::plan::geometry::is_sufficient;
+use crate::plan::space::may_borrow;
 use crate::scan::broken::Rescue;
 use crate::scan::drive_states;
 use crate::scan::faults::FaultQueue;
 use crate::status::StatusTracker;
+use crate::throttle::headroom::room_bytes;
 use crate::throttle::peers::{RepairPeers, WorkerError};
 
 /// Each retry of a rewrite leaves out a worker, a source or a target drive that has failed.
@@ -68,6 +70,8 @@ pub(crate) enum Destination {
     Anywhere(Geometry),
     /// Exactly this geometry. The extents stay if unavailable drives would force another drive class or fewer failure domains.
     Spread(Geometry),
+    /// Exactly this scheme, without making a drive nearly full.
+    WithRoom(Scheme),
     /// The extents change their profile. They are not moved if the usable drives cannot provide its class and fault tolerance.
     NewProfile(Geometry),
 }
@@ -76,9 +80,13 @@ impl Rewrite {
     /// A rewrite of the live extents of these stripes. `batch` must not be empty.
     pub fn of_stripes(batch: &[Reshape]) -> Self {
         let selections = batch.iter().map(|reshape| Selection::Stripe(reshape.stripe)).collect();
-        let destination =
-            if batch.iter().any(Reshape::is_endangered) { Destination::Anywhere } else { Destination::Spread };
-        Self { selections, profile: batch[0].row.profile(), destination: destination(batch[0].to) }
+        let Reshape { to, fitted_for, .. } = batch[0];
+        let destination = match fitted_for {
+            _ if batch.iter().any(Reshape::is_endangered) => Destination::Anywhere(to),
+            Some(domain) => Destination::WithRoom(Scheme { geometry: to, domain }),
+            None => Destination::Spread(to),
+        };
+        Self { selections, profile: batch[0].row.profile(), destination }
     }
 
     pub(crate) fn of_rescue(rescue: Rescue) -> Self {
@@ -160,7 +168,7 @@ impl Rewriter {
     pub(crate) fn geometry(&self, profile: ProfileId) -> Result<Option<Geometry>, RowError> {
         let DriveMap { layout, nodes, .. } = &*self.drive_map()?;
         let (_, usable) = layout.select(profile, self.stripes.topology.usable(layout), 0);
-        let geometry = layout.geometry(profile).fit(usable.count());
+        let geometry = layout.shape(usable.iter()).fit_or_lower(layout.scheme(profile)).map(|it| it.geometry);
         Ok(geometry.filter(|_| is_sufficient(layout, profile, None, nodes.keys().copied(), &usable)))
     }
 
@@ -228,42 +236,79 @@ impl Rewriter {
         failed: &BTreeMap<DriveId, TargetFault>,
     ) -> Result<RewriteTask, RepairError> {
         let DriveMap { layout, nodes, .. } = &*self.drive_map()?;
-        let StripePlacer { client, topology, drives, .. } = &*self.stripes;
         let too_few = || target_error(failed).unwrap_or(PlaceError::TooFewDrives(None).into());
-        let (requested, drives_min) = match rewrite.destination {
-            Destination::Anywhere(geometry) | Destination::Spread(geometry) | Destination::NewProfile(geometry) => {
-                (geometry, geometry.positions())
-            }
-            Destination::Fitted => {
-                let geometry = layout.geometry(rewrite.profile);
-                (layout.plain_copies(client, drives, geometry).unwrap_or(geometry), 0)
-            }
-        };
-        // Exclude failed drives only after the selection, so that writes to a full class do not spill into other classes.
-        let (ring, selected) = layout.select(rewrite.profile, topology.usable(layout), drives_min);
-        let usable = selected.without(&failed.keys().copied().collect());
-        let suffices = |exact, drives| is_sufficient(layout, rewrite.profile, exact, nodes.keys().copied(), &drives);
-        let may_write = match rewrite.destination {
-            Destination::Fitted | Destination::Anywhere(_) => true,
-            Destination::Spread(geometry) => suffices(Some(geometry), usable.clone()),
-            Destination::NewProfile(_) => suffices(None, usable.clone()),
-        };
-        if !may_write {
-            return Err(too_few());
-        }
         let bytes: u64 = sources.iter().flat_map(Source::entries).map(|entry| entry.length).sum();
-        let doubtful = self.doubtful(usable.iter(), bytes / requested.k() as u64);
-        let preferred = layout.without_if_safe(usable.clone(), &doubtful, requested);
-        let usable = if preferred.count() >= drives_min { preferred } else { usable };
-        // Fitting the geometry to the usable drives never reduces the parity (invariant 9).
-        let geometry = requested.fit(usable.count().max(drives_min)).ok_or_else(too_few)?;
-        let chosen =
-            ring.place(stripe, geometry.positions(), &|drive| usable.contains(drive)).map_err(|_| too_few())?;
+        let (ring, usable, geometry) = match rewrite.destination {
+            Destination::Fitted => {
+                let mut impaired = ImpairedDrives::default();
+                for (&drive, fault) in failed {
+                    let list = if *fault == TargetFault::Full { &mut impaired.full } else { &mut impaired.failed };
+                    list.insert(drive);
+                }
+                let chunk_bytes = bytes / layout.geometry(rewrite.profile).k() as u64;
+                impaired.slow = self.doubtful(layout.active_drives().iter(), chunk_bytes);
+                match self.stripes.targets(layout, rewrite.profile, impaired, bytes as usize) {
+                    Ok(targets) => (targets.ring, targets.drives, targets.scheme.geometry),
+                    Err(Shortage::Space) => return Err(PlaceError::Full.into()),
+                    Err(Shortage::Drives) => return Err(too_few()),
+                }
+            }
+            Destination::Anywhere(geometry)
+            | Destination::Spread(geometry)
+            | Destination::WithRoom(Scheme { geometry, .. })
+            | Destination::NewProfile(geometry) => {
+                let (ring, usable) = self.drives_for(rewrite, geometry, &sources, failed)?.ok_or_else(too_few)?;
+                let doubtful = self.doubtful(usable.iter(), bytes / geometry.k() as u64);
+                (ring, without_if_exact(layout, usable, &doubtful, geometry), geometry)
+            }
+        };
+        let chosen = ring.place(stripe, geometry, &|drive| usable.contains(drive)).map_err(|_| too_few())?;
         let targets = ring.arrange(geometry, chosen);
         let read = sources.iter().filter_map(Source::row).flat_map(|row| &row.positions).map(|placed| &placed.drive);
         let nodes = read.chain(&targets).filter_map(|drive| Some((*drive, *nodes.get(drive)?))).collect();
         // Use the log's time, because a recovery compares a chunk's time with the end of the metadata backup.
-        Ok(RewriteTask { stripe, geometry, written: client.applied_time(), sources, targets, nodes })
+        Ok(RewriteTask { stripe, geometry, written: self.stripes.client.applied_time(), sources, targets, nodes })
+    }
+
+    /// The ring and the drives for a rewrite with exactly this geometry. `None` if the destination forbids a write to them.
+    fn drives_for(
+        &self,
+        rewrite: &Rewrite,
+        geometry: Geometry,
+        sources: &[Source],
+        failed: &BTreeMap<DriveId, TargetFault>,
+    ) -> Result<Option<(Arc<Ring>, UsableDrives)>, RowError> {
+        let DriveMap { layout, nodes, .. } = &*self.drive_map()?;
+        // Exclude failed drives only after the selection, so that writes to a full class do not spill into other classes.
+        let (ring, selected) =
+            layout.select(rewrite.profile, self.stripes.topology.usable(layout), geometry.positions());
+        let usable = selected.without(&failed.keys().copied().collect());
+        let suffices = |exact| is_sufficient(layout, rewrite.profile, exact, nodes.keys().copied(), &usable);
+        let domain = layout.scheme(rewrite.profile).domain;
+        let allowed = match rewrite.destination {
+            Destination::Fitted | Destination::Anywhere(_) if domain > FailureDomain::Drive => {
+                let nearly_full = self.nearly_full(&usable, geometry, sources);
+                Some(without_if_exact(layout, usable, &nearly_full, geometry))
+            }
+            Destination::Fitted | Destination::Anywhere(_) => Some(usable),
+            Destination::Spread(_) => suffices(Some(geometry)).then_some(usable),
+            Destination::WithRoom(scheme) => {
+                let nearly_full = self.nearly_full(&usable, geometry, sources);
+                Some(usable.without(&nearly_full)).filter(|drives| layout.shape(drives.iter()).holds(scheme))
+            }
+            Destination::NewProfile(_) => {
+                let fitted = layout.shape(usable.iter()).fit_or_lower(Scheme { geometry, domain });
+                (suffices(None) && fitted.is_some_and(|it| it.geometry == geometry)).then_some(usable)
+            }
+        };
+        Ok(allowed.map(|drives| (ring.clone(), drives)))
+    }
+
+    /// The nearly full drives, except those on which the rewrite frees more than it writes.
+    fn nearly_full(&self, drives: &UsableDrives, to: Geometry, sources: &[Source]) -> BTreeSet<DriveId> {
+        let has_room = |drive| self.stripes.drives.get(drive).is_ok_and(|store| room_bytes(&store.health()) > 0);
+        let is_relieved = |drive| sources.iter().filter_map(Source::row).any(|row| may_borrow(row, to, drive));
+        drives.iter().filter(|&drive| !has_room(drive) && !is_relieved(drive)).collect()
     }
 
     /// The drives that are likely to fail a write, which would make orphans of the stripe's other chunks.
@@ -386,6 +431,17 @@ impl Rewriter {
         let active_nodes = active.collect::<BTreeSet<_>>().len();
         Ok(self.drive_map.lock().insert(Arc::new(DriveMap { layout, nodes, active_nodes })).clone())
     }
+}
+
+/// Excludes the `avoided` drives, unless a stripe of exactly this geometry would then not fit, or survive fewer nodes or zones.
+fn without_if_exact(
+    layout: &Layout,
+    usable: UsableDrives,
+    avoided: &BTreeSet<DriveId>,
+    geometry: Geometry,
+) -> UsableDrives {
+    let preferred = layout.without_if_safe(usable.clone(), avoided, Scheme { geometry, domain: FailureDomain::Drive });
+    if preferred.count() >= geometry.positions() { preferred } else { usable }
 }
 
 /// The error for a rewrite whose targets have failed. `Full` takes precedence, because it makes a job wait for space.

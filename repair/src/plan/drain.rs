@@ -1,21 +1,17 @@
-//! Plans a drain: how much data must move, whether the other drives have space for it, and what failures the cluster
-//! tolerates afterwards. Used for the preview, and again by the server before it changes the drives' states.
+//! Plans a drain: how much data must move, and whether the other drives have space for it.
+//! Used for the preview, and again by the server before it changes the drives' states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_core::geometry::POSITIONS_MAX;
-use cairn_core::{Clock, DriveId, Drives, Geometry, NodeId, Ring, RingDrive, SessionId, StripeId, WriteId};
+use cairn_core::{Clock, DriveId, Drives, Geometry};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::scan::{drive_states, standard_geometry, stripe_page};
-use crate::supervise::zones;
 use crate::throttle::headroom::spare_bytes;
-
-/// Number of sample stripes placed to estimate node fault tolerance.
-const SAMPLED_STRIPES: u64 = 256;
 
 /// Number of chunks read per drive to estimate its speed.
 const SAMPLED_CHUNKS: usize = 16;
@@ -39,10 +35,6 @@ pub struct DrainPlan {
     pub free_bytes: u64,
     /// Number of drive failures tolerated, which a drain does not change.
     pub survives_drives: usize,
-    /// Number of node failures tolerated now.
-    pub survives_nodes_now: usize,
-    /// Number of node failures tolerated afterwards.
-    pub survives_nodes_after: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -95,28 +87,13 @@ pub async fn plan(
     if free_bytes < moving.bytes {
         return Ok(Err(DrainPlanError::InsufficientSpace { bytes: moving.bytes, free_bytes }));
     }
-    let (standard, zones) = (standard_geometry(rows)?, zones(rows)?);
-    let ring = |used: &dyn Fn(&DriveId, &DriveRow) -> bool| {
-        let used = states.iter().filter(|(drive, row)| used(drive, row));
-        Ring::new(used.map(|(&drive, row)| RingDrive {
-            drive,
-            node: row.node,
-            zone: zones.get(&row.node).cloned().unwrap_or_default(),
-            weight: row.weight,
-        }))
-    };
-    let nodes: BTreeMap<DriveId, NodeId> = states.iter().map(|(&drive, row)| (drive, row.node)).collect();
-    let now = ring(&|drive, row| row.state == DriveState::Active || leaving.contains(drive));
-    let then = ring(&|drive, _| staying.contains(drive));
     Ok(Ok(DrainPlan {
         drives: leaving.clone(),
         chunks: moving.chunks,
         bytes: moving.bytes,
         drives_left: staying.len(),
         free_bytes,
-        survives_drives: standard.tolerance(),
-        survives_nodes_now: survives_nodes(&now, &nodes, standard),
-        survives_nodes_after: survives_nodes(&then, &nodes, standard),
+        survives_drives: standard_geometry(rows)?.tolerance(),
     }))
 }
 
@@ -135,8 +112,6 @@ pub fn describe(rows: &impl RowSource, drives: &BTreeSet<DriveId>) -> Result<Dra
         drives_left: active,
         free_bytes: 0,
         survives_drives: standard_geometry(rows)?.tolerance(),
-        survives_nodes_now: 0,
-        survives_nodes_after: 0,
     })
 }
 
@@ -177,17 +152,6 @@ fn free_space(drives: &Drives, devices: &Devices, staying: &BTreeSet<DriveId>) -
         }
     }
     shared.into_values().fold(own, u64::saturating_add)
-}
-
-/// The number of simultaneous node failures tolerated in the worst case.
-fn survives_nodes(ring: &Ring, nodes: &BTreeMap<DriveId, NodeId>, geometry: Geometry) -> usize {
-    let survives = |sample: u64| {
-        // The ids are arbitrary: they only select points on the ring.
-        let stripe = StripeId(WriteId { session: SessionId(0), counter: sample });
-        let placed = ring.place(stripe, geometry.positions(), &|_| true).ok()?;
-        Some(geometry.domains_survived(ring.arrange(geometry, placed).iter().map(|drive| nodes.get(drive))))
-    };
-    (0..SAMPLED_STRIPES).filter_map(survives).min().unwrap_or(0)
 }
 
 /// Estimates the drain rate in bytes per second by reading a sample of chunks. Returns `None` if nothing could be read

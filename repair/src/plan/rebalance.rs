@@ -27,7 +27,7 @@ pub fn moves(
     row: &StripeRow,
 ) -> Vec<PositionMove> {
     // With fewer drives than positions, leave the stripe alone.
-    let Ok(wanted) = ring.place(stripe, row.positions.len(), usable) else { return Vec::new() };
+    let Ok(wanted) = ring.place(stripe, row.shape.geometry, usable) else { return Vec::new() };
     let holds = |drive: &DriveId| row.positions.iter().any(|placed| placed.drive == *drive);
     let mut leaving: Vec<u8> = (0u8..)
         .zip(&row.positions)
@@ -61,7 +61,7 @@ pub fn moves(
             after[usize::from(leaving[from])] = targets[to];
             ring.exposure(geometry, &after)
         };
-        let cost = |&(from, to): &(usize, usize)| (is_local.then(|| exposure(from, to)), gains(from, to));
+        let cost = |&(from, to): &(usize, usize)| (exposure(from, to), gains(from, to));
         let pairs = (0..leaving.len()).flat_map(|from| (0..targets.len()).map(move |to| (from, to)));
         let (from, to) = pairs.min_by_key(cost).expect("there is one target per moving position");
         let (position, target) = (leaving.remove(from), targets.remove(to));

@@ -1,13 +1,13 @@
-//! Planned moves of positions, for rebuilding, draining and rebalancing.
+//! Planned moves of positions, for rebuilding, draining, spreading and rebalancing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::{DriveId, StripeId};
-use cairn_placement::Layout;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveRow;
 
 use super::rebalance;
+use super::spread::{Spreader, keeps_limit};
 use crate::status::jobs::RepairJobKind;
 use crate::throttle::Urgency;
 
@@ -19,6 +19,9 @@ pub enum Priority {
         margin: u8,
     },
     Drain,
+    /// The stripe does not survive the failure domain of its profile.
+    Spread,
+    /// A rebalance was requested, or the stripe survives fewer nodes or zones than a new one would.
     Rebalance,
 }
 
@@ -27,14 +30,14 @@ impl Priority {
         match self {
             Self::Rebuild { .. } => RepairJobKind::Rebuild,
             Self::Drain => RepairJobKind::Drain,
-            Self::Rebalance => RepairJobKind::Rebalance,
+            Self::Spread | Self::Rebalance => RepairJobKind::Rebalance,
         }
     }
 
     pub fn urgency(self) -> Urgency {
         match self {
             Self::Rebuild { margin: 0 } => Urgency::Critical,
-            Self::Rebuild { .. } | Self::Drain => Urgency::Degraded,
+            Self::Rebuild { .. } | Self::Drain | Self::Spread => Urgency::Degraded,
             Self::Rebalance => Urgency::Normal,
         }
     }
@@ -57,25 +60,54 @@ pub struct PositionMove {
     pub to: Option<DriveId>,
 }
 
-/// Decides which chunks of a stripe without missing chunks must move, for a drain or for rebalancing.
+/// Decides which chunks of a stripe without missing chunks must move, for a drain, for spreading or for rebalancing.
 pub(crate) struct Relocator<'a> {
     pub states: &'a BTreeMap<DriveId, DriveRow>,
     pub draining: &'a BTreeSet<DriveId>,
     pub usable: &'a BTreeSet<DriveId>,
-    /// The layout to rebalance toward, if rebalancing is on.
-    pub rebalance: Option<&'a Layout>,
+    /// `None` if only drains may run.
+    pub spreader: Option<&'a Spreader>,
+    /// Whether moves that no failure domain requires may run.
+    pub may_improve: bool,
+    /// Whether a rebalance was requested.
+    pub rebalances: bool,
 }
 
 impl Relocator<'_> {
-    /// The moves off draining drives, or else those for rebalancing.
+    /// The moves off draining drives, or else those that the failure domain requires, or else those for rebalancing.
     pub fn moves(&self, stripe: StripeId, row: &StripeRow) -> Option<(Priority, Vec<PositionMove>)> {
         let leaving = (0u8..).zip(&row.positions).filter(|(_, placed)| self.draining.contains(&placed.drive));
         let leaving: Vec<PositionMove> = leaving.map(|(position, _)| PositionMove { position, to: None }).collect();
         if !leaving.is_empty() {
             return Some((Priority::Drain, leaving));
         }
-        let ring = self.rebalance?.ring_of(row.profile())?;
-        let moves = rebalance::moves(ring, self.states, &|drive| self.usable.contains(&drive), stripe, row);
-        (!moves.is_empty()).then_some((Priority::Rebalance, moves))
+        let spreader = self.spreader?;
+        if let Some(moves) = spreader.required_moves(stripe, row) {
+            return Some((Priority::Spread, moves));
+        }
+        if !self.may_improve {
+            return None;
+        }
+        if self.rebalances {
+            let moves = self.rebalancing_moves(spreader, stripe, row);
+            if !moves.is_empty() {
+                return Some((Priority::Rebalance, moves));
+            }
+        }
+        Some((Priority::Rebalance, spreader.optional_moves(stripe, row)?))
+    }
+
+    /// The moves toward the ring's placement, up to the first that would exceed the limit of the stripe's failure domain.
+    fn rebalancing_moves(&self, spreader: &Spreader, stripe: StripeId, row: &StripeRow) -> Vec<PositionMove> {
+        let layout = spreader.layout();
+        let Some(ring) = layout.ring_of(row.profile()) else { return Vec::new() };
+        let mut moved = row.clone();
+        let mut moves = Vec::new();
+        for step in rebalance::moves(ring, self.states, &|drive| self.usable.contains(&drive), stripe, row) {
+            let Some(to) = step.to.filter(|&to| keeps_limit(layout, &moved, step.position, to)) else { break };
+            moved.positions[usize::from(step.position)].drive = to;
+            moves.push(step);
+        }
+        moves
     }
 }

@@ -7,15 +7,19 @@
 //!
 //! Adding parity to data that has none is more urgent. It may permanently use part of the margin, provided that all data without
 //! parity then fits, and it does not wait for a full drive if enough other drives have space.
+//!
+//! In a profile for nodes or zones, the geometry is instead fitted to the drives that are not nearly full, so that one full node
+//! delays nothing. That work stops before another drive becomes nearly full.
 
 use std::time::Duration;
 
 use cairn_core::chunk_store::DriveHealth;
 use cairn_core::units::MIB;
 use cairn_core::{DriveId, Geometry};
+use cairn_state_machine::rows::stripe::StripeRow;
 
 use super::{Plan, Reshape};
-use crate::throttle::headroom::margin_bytes;
+use crate::throttle::headroom::{margin_bytes, room_bytes};
 
 /// The space of a drive that may receive chunks.
 #[derive(Debug, Clone, Copy)]
@@ -25,18 +29,26 @@ pub struct DriveHeadroom {
     /// The part of `available_bytes` that is reserved for clients.
     pub margin_bytes: u64,
     pub garbage_bytes: u64,
+    /// How much can be added before the drive reaches its margin, or is nearly full.
+    pub room_bytes: u64,
 }
 
 impl DriveHeadroom {
     pub fn new(drive: DriveId, health: &DriveHealth, garbage_bytes: u64) -> Self {
-        Self { drive, available_bytes: health.available_bytes, margin_bytes: margin_bytes(health), garbage_bytes }
+        Self {
+            drive,
+            available_bytes: health.available_bytes,
+            margin_bytes: margin_bytes(health),
+            garbage_bytes,
+            room_bytes: room_bytes(health),
+        }
     }
 
     fn spare_bytes(&self) -> u64 {
         self.available_bytes.saturating_sub(self.margin_bytes)
     }
 
-    fn lendable_bytes(&self) -> u64 {
+    pub(crate) fn lendable_bytes(&self) -> u64 {
         self.available_bytes.saturating_sub(self.garbage_bytes)
     }
 
@@ -54,6 +66,37 @@ impl DriveHeadroom {
 /// Removes and returns the re-encodings that must wait. The fullest drive sets the budget, which is conservative for separate
 /// filesystems and exact for a shared one.
 pub fn limit(plan: &mut Plan, drives: &[DriveHeadroom]) -> Vec<Reshape> {
+    let reshapes = plan.reshapes.extract_if(.., |reshape| reshape.fitted_for.is_some()).collect();
+    let mut fitted = Plan { reshapes, ..Plan::default() };
+    let mut left = limit_on_all_drives(plan, drives);
+    if !fitted.reshapes.is_empty() {
+        left.extend(limit_on_drives_with_room(&mut fitted, drives));
+        plan.reshapes.extend(fitted.reshapes);
+        plan.reshapes.sort_by_key(|reshape| reshape.margin);
+    }
+    left
+}
+
+fn limit_on_drives_with_room(plan: &mut Plan, drives: &[DriveHeadroom]) -> Vec<Reshape> {
+    let mut budget = u64::MAX;
+    for drive in drives {
+        if drive.room_bytes > 0 {
+            budget = budget.min(drive.room_bytes);
+        } else if plan.reshapes.iter().any(|reshape| may_borrow(&reshape.row, reshape.to, drive.drive)) {
+            budget = budget.min(drive.lendable_bytes() / 2);
+        }
+    }
+    // The first stripe was fitted to drives that can take it, and may exceed the budget, so that the work never stalls.
+    let first = plan.reshapes.first().map_or(0, Reshape::peak_bytes);
+    plan.truncate_reshapes(budget.max(first))
+}
+
+/// Whether a stripe that is re-encoded as `to` may use a nearly full drive, because it frees a larger chunk there.
+pub(crate) fn may_borrow(row: &StripeRow, to: Geometry, drive: DriveId) -> bool {
+    to.k() > row.shape.geometry.k() && row.positions.iter().any(|placed| placed.drive == drive)
+}
+
+fn limit_on_all_drives(plan: &mut Plan, drives: &[DriveHeadroom]) -> Vec<Reshape> {
     let positions = plan.reshapes.iter().map(|reshape| reshape.to.positions()).max().unwrap_or(0);
     let drives = limiting_drives(drives, positions, plan.reshapes.iter().all(gains_first_parity));
     let low: Vec<&DriveHeadroom> = drives.iter().filter(|drive| drive.spare_bytes() == 0).collect();

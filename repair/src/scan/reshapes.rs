@@ -2,6 +2,7 @@
 //! and reuses the scan's findings about missing chunks, so it makes no request to the drives.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use cairn_core::{Drives, StripeId};
 use cairn_metadata::Client;
@@ -17,7 +18,7 @@ use crate::status::health::Unavailable;
 #[derive(Debug)]
 pub(crate) struct ReshapeCursor {
     pub(super) policy: GeometryPolicy,
-    pub(super) layout: Layout,
+    pub(super) layout: Arc<Layout>,
     pub(super) rebalances: bool,
     pub(super) is_recovering: bool,
     /// The profiles whose stripes can be written with full redundancy without the unresponsive drives. `None` if all drives
@@ -68,7 +69,9 @@ impl ReshapeCursor {
             for (stripe, row) in page {
                 let (missing, unreachable) = unavailable.positions(stripe, &row);
                 let must_move = self.rebalances && self.layout.is_misplaced(&row);
-                if let StripeAction::Reshape(to) = self.policy.action(&row, &missing, &unreachable, must_move) {
+                let exposure = self.policy.exposure(stripe, &row, &missing);
+                if let StripeAction::Reshape(to) = self.policy.action(&row, &missing, &unreachable, exposure, must_move)
+                {
                     found.push(Reshape::without_size(stripe, row, &missing, &unreachable, to));
                 }
             }
@@ -81,6 +84,10 @@ impl ReshapeCursor {
         let mut seen = BTreeSet::new();
         plan.reshapes.retain(|reshape| seen.insert(reshape.stripe));
         let headroom = headroom(&client.read_stale(), drives, self.policy.usable().iter().copied())?;
+        // The geometries were fitted to the drives that had room during the scan. If those have changed, a new scan must follow.
+        if headroom.iter().any(|drive| drive.room_bytes == 0 && self.policy.spreader().had_room(drive.drive)) {
+            plan.reshapes.retain(|reshape| reshape.fitted_for.is_none());
+        }
         self.left = space::limit(&mut plan, &headroom);
         Ok(plan)
     }

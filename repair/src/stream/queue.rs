@@ -7,16 +7,15 @@
 //! next sweep.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use cairn_core::{ChunkName, DriveId, StripeId};
 use cairn_metadata::query;
-use cairn_placement::Layout;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::plan::relocation::{PositionMove, Priority, Relocator};
+use crate::plan::spread::Spreader;
 use crate::scan::blocks::{BadBlocks, Losses};
 use crate::scan::damage::DamagedChunks;
 use crate::scan::{PAGE, drive_states, stripe_page};
@@ -48,8 +47,13 @@ pub struct Situation {
     pub unresponsive: BTreeSet<DriveId>,
     /// Chunks that are missing or corrupt on drives in use.
     pub damaged: DamagedChunks,
-    /// The layout to rebalance toward, if that may run now.
-    pub rebalance: Option<Arc<Layout>>,
+    /// Set if the last scan has found stripes to spread, or a rebalance may run.
+    pub spreader: Option<Spreader>,
+    /// Whether the last scan has found stripes that copying would make survive their failure domain.
+    pub has_exposed: bool,
+    /// Whether moves that no failure domain requires may run now.
+    pub may_improve: bool,
+    pub rebalances: bool,
 }
 
 impl Situation {
@@ -88,8 +92,12 @@ impl Situation {
             Some(Priority::Rebuild { margin: margin as u8 })
         } else if !self.draining.is_empty() {
             Some(Priority::Drain)
+        } else if self.spreader.is_none() {
+            None
+        } else if self.has_exposed {
+            Some(Priority::Spread)
         } else {
-            self.rebalance.as_ref().map(|_| Priority::Rebalance)
+            Some(Priority::Rebalance)
         }
     }
 
@@ -105,8 +113,15 @@ impl Situation {
         let missing: Vec<u8> =
             placed().map(|(position, _)| position).filter(|&position| is_missing(position)).collect();
         if missing.is_empty() {
-            let Self { states, draining, usable, rebalance, .. } = self;
-            return Relocator { states, draining, usable, rebalance: rebalance.as_deref() }.moves(stripe, row);
+            let relocator = Relocator {
+                states: &self.states,
+                draining: &self.draining,
+                usable: &self.usable,
+                spreader: self.spreader.as_ref(),
+                may_improve: self.may_improve,
+                rebalances: self.rebalances,
+            };
+            return relocator.moves(stripe, row);
         }
         let unreachable = placed().filter(|(_, placed)| self.unresponsive.contains(&placed.drive)).map(|(at, _)| at);
         let unavailable = unreachable.chain(missing.iter().copied());

@@ -29,6 +29,11 @@ pub(crate) fn spare_bytes(health: &DriveHealth) -> u64 {
     health.available_bytes.saturating_sub(margin_bytes(health))
 }
 
+/// How much a drive may receive for the sake of a failure domain. Such work also stops before the drive is nearly full.
+pub(crate) fn room_bytes(health: &DriveHealth) -> u64 {
+    spare_bytes(health).min(health.bytes_until_nearly_full())
+}
+
 /// The space of the active drives that respond and accept writes.
 pub(crate) struct Headroom(Vec<DriveHealth>);
 

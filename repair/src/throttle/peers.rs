@@ -50,6 +50,11 @@ pub trait RepairPeers: Send + Sync + Debug {
 
     /// Whether a node is reachable from this one. If not, nothing can be concluded about its drives.
     fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool>;
+
+    /// The newest state machine version that a node supports. `None` if it does not say.
+    fn version_max(&self, _node: NodeId) -> BoxFuture<'_, Option<u8>> {
+        Box::pin(std::future::ready(None))
+    }
 }
 
 /// On the repair leader, asks the other nodes whether they have clients. Each poll passes on the previous result, so that a node

@@ -276,7 +276,7 @@ impl TestCluster {
     pub fn change_standard(&self, geometry: &str) -> Operation {
         let (id, class, geometry) = (ProfileId::STANDARD, "STANDARD".into(), geometry.parse().unwrap());
         let from = ProfileRow::get(&self.client.read_stale(), &id).unwrap().map(|row| row.geometry);
-        Operation::Profile(ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy: true })
+        Operation::Profile(ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy: true, domain: None })
     }
 
     pub fn set_fault(&self, drives: &[u64], fault: Option<DriveFault>) {

@@ -107,7 +107,7 @@ fn drain_needs_enough_remaining_drives() {
 
         cluster.add_nodes(2).await;
         let found = plan_drain(cluster, &[2]).await.unwrap();
-        assert_eq!((found.drives_left, found.survives_drives, found.survives_nodes_after), (7, 2, 2));
+        assert_eq!((found.drives_left, found.survives_drives), (7, 2));
         assert!(found.bytes > 0 && found.chunks > 0);
         while cluster.state(2) != Removed {
             tokio::time::sleep(Duration::from_millis(100)).await;

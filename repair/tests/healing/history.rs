@@ -427,7 +427,7 @@ fn profile_change_and_health_walk_include_history() {
         assert!(walked.unwrap() && matches!(visited[..], [(StoredAs::Removed(_), Health::Lost)]), "{visited:?}");
 
         let (id, class, geometry) = (ProfileId(7), "SAFER".into(), "3+3".parse().unwrap());
-        let put = ProfileChange::Put { id, class, geometry, from: None, allow_lower_redundancy: false };
+        let put = ProfileChange::Put { id, class, geometry, from: None, allow_lower_redundancy: false, domain: None };
         let config =
             BucketConfig::Profile(BucketProfile { profile: id, reencoded: false, allow_lower_redundancy: false });
         propose(cluster, vec![Operation::Profile(put), Operation::PutBucketConfig { id: cluster.bucket, config }])

@@ -186,7 +186,15 @@ fn intact_stripe_is_not_rewritten_while_a_zone_is_absent() {
         ] {
             cluster.set_fault(&[3, 6, 9], fault);
             let to = to.parse().unwrap();
-            let batch = [Reshape { stripe, to, row: row.clone(), margin: 2, extents: 1, bytes: OBJECT_BYTES }];
+            let batch = [Reshape {
+                stripe,
+                to,
+                row: row.clone(),
+                margin: 2,
+                extents: 1,
+                bytes: OBJECT_BYTES,
+                fitted_for: None,
+            }];
             assert_eq!(reshape(&stripes, &batch).await.extents, extents, "{to}");
         }
     });

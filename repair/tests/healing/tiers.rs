@@ -48,7 +48,14 @@ pub async fn add_profile(cluster: &TestCluster, id: ProfileId, class: &str, geom
     let (class, geometry) = (class.into(), geometry.parse().unwrap());
     propose(
         cluster,
-        Operation::Profile(ProfileChange::Put { id, class, geometry, from: None, allow_lower_redundancy: false }),
+        Operation::Profile(ProfileChange::Put {
+            id,
+            class,
+            geometry,
+            from: None,
+            allow_lower_redundancy: false,
+            domain: None,
+        }),
     )
     .await;
 }

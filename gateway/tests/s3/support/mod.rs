@@ -212,7 +212,7 @@ impl Server {
     pub async fn add_class(&self, class: &str, geometry: &str) -> ProfileId {
         let id = ProfileId(1);
         let (class, geometry) = (class.to_owned(), geometry.parse().unwrap());
-        let added = ProfileChange::Put { id, class, geometry, from: None, allow_lower_redundancy: false };
+        let added = ProfileChange::Put { id, class, geometry, from: None, allow_lower_redundancy: false, domain: None };
         assert_eq!(self.metadata.propose(vec![Operation::Profile(added)]).await.unwrap(), [Outcome::Done]);
         id
     }

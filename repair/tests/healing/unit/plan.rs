@@ -3,6 +3,7 @@
 mod geometry;
 mod rebalance;
 mod space;
+mod spread;
 
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::units::MIB;
@@ -32,7 +33,7 @@ fn invalid_plans_fail_the_check() {
 
 fn reshape(counter: u64, margin: u8, extents: u32, bytes: u64) -> Reshape {
     let (stripe, row) = stripe(counter);
-    Reshape { stripe, row, margin, extents, bytes, to: Geometry::new(4, 2).unwrap() }
+    Reshape { stripe, row, margin, extents, bytes, to: Geometry::new(4, 2).unwrap(), fitted_for: None }
 }
 
 #[test]

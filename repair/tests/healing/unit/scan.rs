@@ -132,12 +132,7 @@ fn fixture_with(count: u64) -> (MapRows, Vec<NamesOnlyDrive>) {
             unresponsive: false,
         })
         .collect();
-    let profile = ProfileRow {
-        class: "STANDARD".to_owned(),
-        geometry: Geometry::new(2, 1).unwrap(),
-        drive_class: None,
-        remote: None,
-    };
+    let profile = ProfileRow::new("STANDARD", Geometry::new(2, 1).unwrap());
     rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), profile.encode());
     for session in (0..3).map(SessionId) {
         let ended = EndedSessionRow { settled_below: u64::MAX, ..EndedSessionRow::default() };

@@ -1,17 +1,25 @@
 //! Tests of which stripes change their geometry, and when.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use DriveState::{Active, Draining, Lost, Removed};
 use cairn_core::{DriveId, Geometry, LogIndex, NodeId, SessionId, StripeShape, WallTime, WriteId};
+use cairn_placement::Layout;
 use cairn_repair::RepairConfig;
-use cairn_repair::plan::geometry::{GeometryPolicy, StripeAction};
-use cairn_state_machine::rows::profile::ProfileId;
+use cairn_repair::plan::geometry::{GeometryPolicy, ReshapeTarget, StripeAction};
+use cairn_repair::plan::spread::Spreader;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::{MapRows, Row};
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
+
+/// A second profile, which is 2+2.
+const NARROW: ProfileId = ProfileId(1);
 
 /// Drives numbered from 0, each with its state and the time in seconds at which it entered it.
 fn policy(standard: &str, drives: &[(DriveState, u64)], now: u64) -> GeometryPolicy {
@@ -33,9 +41,15 @@ fn policy_with(
         label: String::new(),
         class: None,
     };
-    let drives = (0..).map(DriveId).zip(drives.iter().map(row)).collect();
+    let drives: BTreeMap<DriveId, DriveRow> = (0..).map(DriveId).zip(drives.iter().map(row)).collect();
+    let mut rows = MapRows::default();
+    rows.0.extend(drives.iter().map(|(drive, row)| (DriveRow::key(drive), row.encode())));
+    for (id, class, geometry) in [(ProfileId::STANDARD, "STANDARD", standard), (NARROW, "NARROW", "2+2")] {
+        rows.0.insert(ProfileRow::key(&id), ProfileRow::new(class, geometry.parse().unwrap()).encode());
+    }
+    let room = drives.keys().map(|&drive| (drive, u64::MAX)).collect();
     GeometryPolicy::new(
-        standard.parse().unwrap(),
+        Spreader::new(Arc::new(Layout::read(&rows).unwrap()), room),
         &drives,
         accepts_writes,
         WallTime(now * 1000),
@@ -63,7 +77,7 @@ fn after(seconds: u64, rebuild: bool) -> StripeAction {
 }
 
 fn to(geometry: &str) -> StripeAction {
-    StripeAction::Reshape(geometry.parse().unwrap())
+    StripeAction::Reshape(ReshapeTarget::on_all_drives(geometry.parse().unwrap()))
 }
 
 #[test]
@@ -174,11 +188,10 @@ fn clock_moving_back_only_delays_reshape() {
 #[test]
 fn stripe_is_evaluated_against_its_own_profile() {
     let six = [(Active, 0); 6];
-    let narrow = ProfileId(1);
-    let narrow_policy = policy("4+2", &six, DAY).with_profiles([(narrow, "2+2".parse().unwrap())]);
+    let narrow_policy = policy("4+2", &six, DAY);
     let mut row = stripe("2+2");
     assert_eq!(narrow_policy.decide(&row, &[], &[]), to("4+2"), "the STANDARD profile");
-    row.profile = Some(narrow);
+    row.profile = Some(NARROW);
     assert_eq!(narrow_policy.decide(&row, &[], &[]), StripeAction::Keep);
     assert!(!narrow_policy.is_reshaped(&row) && narrow_policy.is_reshaped(&stripe("2+2")));
 }

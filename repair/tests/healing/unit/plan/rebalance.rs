@@ -34,7 +34,7 @@ fn cluster(drives: u64, on_each: u64) -> (Ring, BTreeMap<DriveId, DriveRow>) {
 
 fn placed(ring: &Ring, geometry: Geometry, counter: u64) -> (StripeId, StripeRow) {
     let write = WriteId { session: SessionId(7), counter };
-    let drives = ring.place(StripeId(write), geometry.positions(), &|_| true).unwrap();
+    let drives = ring.place(StripeId(write), geometry, &|_| true).unwrap();
     let positions = drives.into_iter().map(|drive| PlacedChunk { drive, write }).collect();
     let shape = StripeShape { geometry, chunk_bytes: 4096, block_bytes: 4096 };
     (StripeId(write), StripeRow { shape, positions, profile: None })

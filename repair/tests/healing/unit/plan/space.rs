@@ -43,6 +43,7 @@ fn forecast_agrees_with_repair() {
                     available_bytes: if is_old { old_free } else { new_free },
                     margin_bytes: MARGIN_BYTES,
                     garbage_bytes: 0,
+                    room_bytes: 0,
                 };
                 DriveOutlook {
                     headroom,
@@ -69,8 +70,13 @@ fn mirror_goes_around_a_small_or_full_drive_only_if_two_others_have_space() {
         has_parity: false,
     };
     let drive = |number, available_bytes, replaced_bytes| {
-        let headroom =
-            DriveHeadroom { drive: DriveId(number), available_bytes, margin_bytes: MARGIN_BYTES, garbage_bytes: 0 };
+        let headroom = DriveHeadroom {
+            drive: DriveId(number),
+            available_bytes,
+            margin_bytes: MARGIN_BYTES,
+            garbage_bytes: 0,
+            room_bytes: 0,
+        };
         DriveOutlook { headroom, replaced_bytes, drives: 1 }
     };
     assert_eq!(forecast(&work, &[drive(0, 1000, 100), drive(1, 99, 0)]), Err(Shortage::Capacity));

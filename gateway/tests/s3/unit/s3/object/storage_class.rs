@@ -14,7 +14,14 @@ use s3s::dto::StorageClass;
 fn class_selects_profile_of_the_same_name() {
     let mut rows = MapRows::default();
     let cold = ProfileId(7);
-    let row = ProfileRow { class: "COLD".into(), geometry: Geometry::standard_for(6), drive_class: None, remote: None };
+    let row = ProfileRow {
+        class: "COLD".into(),
+        geometry: Geometry::standard_for(6),
+        drive_class: None,
+        remote: None,
+        domain: None,
+        is_domain_inferred: None,
+    };
     rows.0.insert(ProfileRow::key(&cold), row.encode());
     let class = |name: &str| StorageClass::from(name.to_owned());
     let bucket = BucketId(1);
