@@ -28,6 +28,7 @@ pub mod recovery;
 mod report;
 pub mod standard;
 pub mod standby;
+pub mod survival;
 pub mod transfers;
 pub mod upgrade;
 mod verdict;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::{Drive, DriveRequest, DriveState};
+use cairn_admin_api::api::profile::SurvivalChange;
 use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::client::Client;
@@ -42,10 +43,11 @@ pub enum Scope {
 
 pub async fn run(name: String, args: DrainArgs, scope: Scope) -> anyhow::Result<()> {
     let client = args.connection.client()?;
-    let request = DrainRequest { name, node: scope == Scope::Node, undo: args.undo };
+    let mut request = DrainRequest { name, node: scope == Scope::Node, undo: args.undo, allow_lower_redundancy: false };
     let plan = client.call(endpoints::PLAN_DRAIN, &request).await?;
     output::print(args.connection.json, &plan, render_plan(&plan))?;
     output::confirm(args.yes || args.undo, "Continue?")?;
+    request.allow_lower_redundancy = SurvivalChange::lowers_any(&plan.profiles);
     client.call(endpoints::DRAIN, &request).await?;
     if args.wait && wait(&client, &plan).await? == Metadata::Stays && scope == Scope::Drive {
         let warning = format!(
@@ -133,7 +135,9 @@ async fn wait(client: &Client, plan: &DrainPlan) -> anyhow::Result<Metadata> {
         }
         require_readable_metadata(client, &status).await?;
         require_movable(client, remaining.iter().copied()).await?;
-        match status.repair.jobs.iter().find(|job| job.kind == RepairJobKind::Drain && job.chunks_left > 0) {
+        // Stripes that are too wide for the remaining nodes leave the drive by being re-encoded.
+        let active = |kind| jobs::active(&status.repair.jobs).find(|job| job.kind == kind);
+        match active(RepairJobKind::Drain).or_else(|| active(RepairJobKind::Recode)) {
             Some(job) => progress.remaining(job.chunks_left, &jobs::summary(job)),
             None if remaining.is_empty() => progress.message("moving the metadata"),
             None => progress.message("checking for remaining data"),
@@ -162,10 +166,8 @@ fn render_plan(plan: &DrainPlan) -> String {
         text.line(format!("  available space: {}", bytes(plan.headroom_bytes)));
     }
     text.line(format!("  data {} during and after the drain", safety::survival(plan.survives_drives)));
-    let (now, after) = (plan.survives_nodes_now, plan.survives_nodes_after);
-    if now > 0 {
-        let [now, after] = [now, after].map(|nodes| safety::losses(nodes, "node"));
-        text.line(format!("  data survives the loss of {now} now, and of {after} afterwards"));
+    for line in plan.profiles.iter().flat_map(safety::change_lines) {
+        text.line(format!("  {line}"));
     }
     text.into()
 }
@@ -185,6 +187,8 @@ mod tests {
     use cairn_admin_api::api::drive::Drive;
     use cairn_admin_api::api::metadata::MetadataLocation;
     use cairn_admin_api::api::node::Node;
+    use cairn_admin_api::api::profile::Survival;
+    use cairn_core::FailureDomain;
 
     use super::*;
 
@@ -202,7 +206,11 @@ mod tests {
 
     #[test]
     fn plan_shows_data_to_move_and_redundancy() {
+        let survival =
+            |domain, nodes| Survival { geometry: "4+2".into(), domain, drives: 2, nodes: Some(nodes), zones: None };
+        let (before, after) = (Some(survival(FailureDomain::Node, 1)), survival(FailureDomain::Drive, 0));
         let plan = DrainPlan {
+            profiles: vec![SurvivalChange { class: "STANDARD".into(), before, after }],
             drives: [("a1".to_owned(), "disk-3".to_owned())].into(),
             undo: false,
             chunks: 1200,
@@ -220,11 +228,13 @@ mod tests {
             "1200 chunks (3.0 GiB) will move to 6 other",
             "about 60 s",
             "space: 40.0 GiB",
-            "of no node afterwards",
+            "now, STANDARD is written as 4+2, and survives the loss of any 1 node, or 2 drives",
+            "afterwards, STANDARD is written as 4+2, and survives the loss of 2 drives, but not of a node",
+            "WILL NO LONGER BE PROTECTED against the loss of a node",
         ] {
             assert!(text.contains(expected), "{expected:?} is missing in: {text}");
         }
-        let standalone = render_plan(&DrainPlan { survives_nodes_now: 0, ..plan.clone() });
+        let standalone = render_plan(&DrainPlan { profiles: Vec::new(), ..plan.clone() });
         assert!(standalone.contains("2 drives during and after") && !standalone.contains("nodes"), "{standalone}");
         assert!(render_result(&plan, true, Scope::Drive).contains("unplugged"));
         assert!(!render_result(&plan, true, Scope::Node).contains("unplugged"));

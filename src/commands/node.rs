@@ -10,8 +10,9 @@ use std::time::Duration;
 use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::node::find_node;
 use cairn_admin_api::api::node::{Node, NodeRemoval, RemoveNodeRequest};
+use cairn_admin_api::api::profile::SurvivalChange;
 use cairn_admin_api::client::Client;
-use cairn_admin_api::format::{bytes, counted, jobs};
+use cairn_admin_api::format::{bytes, counted, jobs, safety};
 use cairn_admin_api::{Empty, endpoints};
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -165,6 +166,15 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {
     let client = args.connection.client()?;
     let NodeDetails { node, drives } = details(&client, &args.node).await?;
     let chunks: u64 = drives.iter().map(|drive| drive.chunks).sum();
+    // Use the full id: a prefix could match another node once this one is removed.
+    let mut request = RemoveNodeRequest { node: node.id.clone(), gone: args.gone, ..RemoveNodeRequest::default() };
+    // A server of release 0.4.0 has no plan. The removal itself reports every other reason for an error.
+    let plan = client.call(endpoints::REMOVE_NODE, &RemoveNodeRequest { plan_only: true, ..request.clone() }).await;
+    let profiles = plan.map(|plan| plan.profiles).unwrap_or_default();
+    if !drives.is_empty() {
+        profiles.iter().flat_map(safety::change_lines).for_each(|line| eprintln!("  {line}"));
+    }
+    request.allow_lower_redundancy = SurvivalChange::lowers_any(&profiles);
     if args.gone && chunks > 0 {
         let (name, size) = (node.name(), bytes(drives.iter().map(|drive| drive.bytes).sum()));
         eprintln!(
@@ -173,9 +183,9 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {
             counted(chunks, "chunk")
         );
         output::confirm(args.yes, "Declare its drives lost?")?;
+    } else if request.allow_lower_redundancy {
+        output::confirm(args.yes, "Continue?")?;
     }
-    // Use the full id: a prefix could match another node once this one is removed.
-    let request = RemoveNodeRequest { node: node.id, gone: args.gone };
     let mut progress = Progress::new();
     loop {
         let removal = client.call(endpoints::REMOVE_NODE, &request).await?;

@@ -5,12 +5,12 @@ pub(super) mod standard;
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::profile::{
     AllowRemoteRequest, ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
-    RemoteClassRequest,
+    RemoteClassRequest, StandardPlan, StandardPlanRequest, SurvivalChange,
 };
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, counted, safety, tiers};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_core::Geometry;
+use cairn_core::{FailureDomain, Geometry};
 use clap::{Args, Subcommand};
 
 use crate::connection::ConnectionArgs;
@@ -24,7 +24,7 @@ const ONLY_COPY: &str = "the backup location has the ONLY COPY of the objects in
 pub enum ProfileCommand {
     /// List profiles with their drives and capacity, and the buckets that do not use STANDARD
     ///
-    /// STORED includes parity. USABLE estimates how many more bytes of objects fit. STRANDED is the free space that is left then, because it is on too few drives.
+    /// STORED includes parity. USABLE estimates how many more bytes of objects fit. STRANDED is the free space that is left then, because it is on too few drives or nodes.
     #[command(after_help = "Example:\n  cairn profile ls")]
     Ls(ConnectionArgs),
     /// Add a profile: a storage class with its erasure-coding geometry and its drives
@@ -41,7 +41,7 @@ pub enum ProfileCommand {
         #[arg(required_unless_present = "remote")]
         geometry: Option<Geometry>,
         /// Keep its data only at the location of the external backup. Lifecycle transitions move objects to it
-        #[arg(long, conflicts_with_all = ["geometry", "drive_class", "wait"])]
+        #[arg(long, conflicts_with_all = ["geometry", "drive_class", "survives", "wait"])]
         remote: bool,
         #[command(flatten)]
         args: GeometryArgs,
@@ -62,10 +62,12 @@ pub enum ProfileCommand {
         #[command(flatten)]
         connection: ConnectionArgs,
     },
-    /// Change the geometry or the drives of STANDARD
+    /// Change the geometry, the failure domain or the drives of STANDARD
     ///
     /// Shows the effect and asks for confirmation. Existing data is re-encoded at once if that adds parity or widens its stripes.
-    #[command(after_help = "Example:\n  cairn profile set-default 6+3 --yes")]
+    #[command(
+        after_help = "Examples:\n  cairn profile set-default 6+3 --yes\n  cairn profile set-default 4+2 --survives zone"
+    )]
     SetDefault {
         /// K+M data and parity chunks, or K+L+G for a local reconstruction code (see `cairn profile add --help`)
         geometry: Geometry,
@@ -96,6 +98,9 @@ pub struct GeometryArgs {
     /// Use only the drives of this class (see `cairn drive set-class`), or with "" all drives [default: unchanged]
     #[arg(long, value_name = "NAME")]
     drive_class: Option<String>,
+    /// Survive the loss of a `drive`, a `node` or a `zone`, with narrower stripes if necessary [default: the largest that the geometry survives at its full width]
+    #[arg(long, value_name = "DOMAIN")]
+    survives: Option<FailureDomain>,
     /// Show the progress until the existing data has been re-encoded
     #[arg(long)]
     wait: bool,
@@ -139,35 +144,57 @@ pub async fn run(command: ProfileCommand) -> anyhow::Result<()> {
 async fn put(
     class: String,
     geometry: Geometry,
-    GeometryArgs { drive_class, wait, yes, connection }: GeometryArgs,
+    GeometryArgs { drive_class, survives: domain, wait, yes, connection }: GeometryArgs,
 ) -> anyhow::Result<()> {
     let client = connection.client()?;
     let existing = client.call(endpoints::LIST_PROFILES, &Empty {}).await?.profiles;
-    let before =
-        existing.iter().find(|profile| profile.class == class).map(|profile| profile.usage.drive_class.clone());
+    let current = existing.iter().find(|profile| profile.class == class);
+    let before = current.map(|profile| profile.usage.drive_class.clone());
     let effective = drive_class.clone().or(before.clone().flatten()).filter(|name| !name.is_empty());
-    if let Some(warning) = too_few_drives_warning(&client, geometry, effective.as_deref()).await {
+    let request = StandardPlanRequest {
+        geometry: Some(geometry.to_string()),
+        class: Some(class.clone()),
+        drive_class: drive_class.clone(),
+        domain,
+    };
+    let plan = match client.call(endpoints::PLAN_STANDARD, &request).await {
+        Ok(plan) => plan,
+        Err(error) if domain.is_some() => return Err(error.into()),
+        // The access key may be allowed only to change profiles.
+        Err(error) => {
+            output::notice(format_args!("cannot estimate the effect: {error:#}"));
+            StandardPlan::default()
+        }
+    };
+    if let Some(warning) = too_few_drives_warning(&client, geometry, effective.as_deref(), &plan).await {
         output::notice(warning);
     }
-    let (survives, geometry) = (geometry.tolerance(), geometry.to_string());
-    if let Some(current) = existing.iter().find(|profile| profile.class == class && profile.geometry != geometry) {
+    let changes_geometry = current.is_some_and(|profile| profile.geometry != geometry.to_string());
+    if let Some(current) = current.filter(|_| changes_geometry) {
         let drives = effective.as_ref().map_or_else(String::new, |name| format!(" on the drive class {name}"));
         eprintln!("{class} will change from {} to {geometry}{drives}.", current.geometry);
-        if class == "STANDARD" && drive_class.is_none() {
-            match standard::plan(&client, Some(geometry.clone())).await {
-                Ok(change) => change.iter().for_each(standard::print_before_confirmation),
-                Err(error) => output::notice(format_args!("cannot estimate the effect: {error:#}")),
+    }
+    let survival = plan.survival.as_ref();
+    if changes_geometry || domain.is_some() || survival.is_some_and(is_worth_showing) {
+        match plan.change.as_ref().filter(|_| class == "STANDARD" && drive_class.is_none()) {
+            Some(change) => standard::print_before_confirmation(change),
+            None if current.is_some() => {
+                eprintln!("Existing stripes are re-encoded now if that adds parity or widens them.")
             }
-        } else {
-            eprintln!("Existing stripes are re-encoded now if that adds parity or widens them.");
+            None => {}
         }
-        if survives < current.survives {
-            let (now, afterwards) = (safety::survival(current.survives), safety::survival(survives));
+        survival.into_iter().flat_map(safety::change_lines).for_each(|line| eprintln!("  {line}"));
+        if let Some(current) = current.filter(|current| geometry.tolerance() < current.survives) {
+            let (now, afterwards) = (safety::survival(current.survives), safety::survival(geometry.tolerance()));
             eprintln!("New data now {now}. After this change, it {afterwards}.");
         }
-        output::confirm(yes, "Continue?")?;
+        // A new profile changes nothing until a bucket or a client selects it.
+        if current.is_some() {
+            output::confirm(yes, "Continue?")?;
+        }
     }
-    let request = PutProfileRequest { class, geometry, drive_class, allow_lower_redundancy: true };
+    let geometry = geometry.to_string();
+    let request = PutProfileRequest { class, geometry, drive_class, domain, allow_lower_redundancy: true };
     let mut profiles = client.call(endpoints::PUT_PROFILE, &request).await?;
     if wait {
         standard::wait_until_reencoded(&client).await?;
@@ -179,12 +206,28 @@ async fn put(
     output::print(connection.json, &profiles, render(&profiles))
 }
 
+/// Whether the failure domain of a profile changes, or a new profile in a cluster survives no node.
+fn is_worth_showing(change: &SurvivalChange) -> bool {
+    match &change.before {
+        Some(before) => before.domain != change.after.domain,
+        None => change.after.nodes == Some(0),
+    }
+}
+
 /// A warning if stripes would be narrower than `geometry`. The server rejects a geometry that cannot be written at all.
-async fn too_few_drives_warning(client: &Client, geometry: Geometry, class: Option<&str>) -> Option<String> {
+async fn too_few_drives_warning(
+    client: &Client,
+    geometry: Geometry,
+    class: Option<&str>,
+    plan: &StandardPlan,
+) -> Option<String> {
     let drives = client.call(endpoints::GET_STATUS, &Empty {}).await.ok()?.drives;
     let drives = drives.iter().filter(|drive| class.is_none() || drive.class.as_deref() == class);
     let active = drives.filter(|drive| drive.state == DriveState::Active).count();
-    let written = geometry.fit(active).filter(|written| *written != geometry)?;
+    let written = &plan.survival.as_ref()?.after.geometry;
+    if active >= geometry.positions() || *written == geometry.to_string() {
+        return None;
+    }
     Some(format!(
         "warning: {geometry} needs {} drives, but {} has {}. Until drives are added, new data is written as {written}.",
         geometry.positions(),
@@ -219,6 +262,12 @@ fn render_plan(plan: &ProfilePlan) -> String {
     ));
     text.line(format!("  this takes about {} on idle drives", duration::elapsed(plan.seconds)));
     text.line(format!("  once re-encoded, an object {}{warning}", safety::survival(*survives)));
+    if let Some(SurvivalChange { before: Some(before), after, .. }) = &plan.survival
+        && after.nodes.is_some()
+    {
+        let [before, after] = [before, after].map(|it| safety::profile_tolerance(it.drives, Some(it)));
+        text.line(format!("  it survives the loss of {before} now, and of {after} afterwards"));
+    }
     if plan.loses_failure_domains {
         text.line("  it then survives FEWER FAILURES OF NODES OR ZONES THAN NOW; a larger share of parity avoids that");
     }
@@ -238,19 +287,28 @@ pub fn problems(profiles: &Profiles) -> String {
 }
 
 fn render(profiles: &Profiles) -> String {
-    let mut table =
-        Table::new(&["CLASS", "GEOMETRY", "SURVIVES", "OVERHEAD", "DRIVES", "STORED", "USABLE", "STRANDED"]);
+    let mut header = vec!["CLASS", "GEOMETRY", "SURVIVES", "OVERHEAD", "DRIVES", "STORED", "USABLE", "STRANDED"];
+    let is_cluster = profiles.profiles.iter().flat_map(|it| &it.usage.survival).any(|it| it.nodes.is_some());
+    if is_cluster {
+        header.insert(2, "DOMAIN");
+    }
+    let mut table = Table::new(&header);
     for profile in &profiles.profiles {
-        table.row(&[
-            &profile.class,
-            &profile.geometry,
-            &safety::tolerance(profile.survives),
-            &format!("{:.2}", profile.overhead),
-            &tiers::drives(&profile.usage),
-            &or_dash(profile.usage.stored_bytes.map(bytes)),
-            &or_dash(profile.usage.usable_bytes.map(bytes)),
-            &or_dash(profile.usage.stranded_bytes.map(bytes)),
-        ]);
+        let survival = profile.usage.survival.as_ref();
+        let mut row = vec![
+            profile.class.clone(),
+            profile.geometry.clone(),
+            safety::profile_tolerance(profile.survives, survival),
+            format!("{:.2}", profile.overhead),
+            tiers::drives(&profile.usage),
+            or_dash(profile.usage.stored_bytes.map(bytes)),
+            or_dash(profile.usage.usable_bytes.map(bytes)),
+            or_dash(profile.usage.stranded_bytes.map(bytes)),
+        ];
+        if is_cluster {
+            row.insert(2, or_dash(survival.map(|it| it.domain)));
+        }
+        table.row(&Vec::from_iter(row.iter().map(String::as_str)));
     }
     let mut text = Text::default();
     text.append(&table.render());
@@ -271,9 +329,7 @@ fn render(profiles: &Profiles) -> String {
         text.line(format!("bucket {} uses {}{state}", bucket.bucket, bucket.class));
     }
     if let Some(proposed) = &profiles.proposed {
-        text.line(format!(
-            "{proposed} is recommended for this number of drives: `cairn profile set-default {proposed}`"
-        ));
+        text.line(format!("{proposed} is recommended for these drives: `cairn profile set-default {proposed}`"));
     }
     text.into()
 }

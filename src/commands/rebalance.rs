@@ -121,7 +121,7 @@ async fn fetch_plan(client: &Client) -> anyhow::Result<RebalancePlan> {
 /// Suggests a geometry with more parity, because operators may wrongly expect a rebalance to add redundancy.
 async fn suggest_more_parity(client: &Client) {
     // Ignore errors: this is only a hint, and a caller who may rebalance may lack the permission to plan a geometry change.
-    let Ok(Some(change)) = super::profile::standard::plan(client, None).await else { return };
+    let Ok(Some(change)) = super::profile::standard::plan(client).await else { return };
     if change.to.survives > change.from.survives && change.obstacle.is_none() {
         output::println(super::pasteable::with_connection(&format!(
             "A rebalance adds no redundancy. To spread the data and survive the loss of {}, run `cairn profile set-default {}` instead.",

@@ -183,10 +183,10 @@ fn add_stored(text: &mut Text, status: &ClusterStatus) {
         parts.push(format!("compression saves {}", bytes(stored.compression_saved_bytes)));
     }
     parts.extend(capacity::usable_bytes(status).map(|usable| format!("room for {} more", bytes(usable))));
-    parts.extend(
-        capacity::stranded_bytes(status)
-            .map(|stranded| format!("{} of free space is stranded on too few drives", bytes(stranded))),
-    );
+    if let Some(stranded) = capacity::stranded_bytes(status) {
+        let reason = capacity::stranded_advice(status).unwrap_or_else(|| "on too few drives".to_owned());
+        parts.push(format!("{} of free space is stranded {reason}", bytes(stranded)));
+    }
     text.field("Stored", parts.join("; "));
 }
 
@@ -220,7 +220,10 @@ fn redundancy(status: &ClusterStatus) -> String {
         Some(0) => safety::margin(0),
         Some(drives) => {
             let nodes = margin.nodes.filter(|_| status.nodes.len() > 1);
-            safety::margin(drives) + &alternatives(&[(nodes, "node"), (margin.zones, "zone")])
+            match safety::machines_first(drives as usize, nodes.map(usize::from), margin.zones.map(usize::from)) {
+                Some(units) => format!("survives the loss of {units}"),
+                None => safety::margin(drives) + &alternatives(&[(nodes, "node")]),
+            }
         }
     }
 }
@@ -284,6 +287,9 @@ fn nodes_summary(status: &ClusterStatus) -> String {
     };
     let writes = match margin.nodes.unwrap_or(0) {
         0 => "writes stop if a voter fails".to_owned(),
+        _ if status.verdict().findings.iter().any(|it| it.kind == FindingKind::WritesNeedEveryNode) => {
+            "uploads can stop if one fails".to_owned()
+        }
         nodes => format!("writes survive the loss of {nodes} more{}", alternatives(&[(margin.zones, "zone")])),
     };
     format!(

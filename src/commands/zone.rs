@@ -19,7 +19,7 @@ pub enum ZoneCommand {
     Ls(ConnectionArgs),
     /// Assign a node to a failure domain, such as a host, rack or room
     ///
-    /// Data and voters are spread across zones. Existing data stays in place until `cairn rebalance apply`.
+    /// Data and voters are spread across zones. Repair moves existing data if it then survives more zones.
     #[command(after_help = "Examples:\n  cairn zone set 10.0.0.2:7000 rack-2\n  cairn zone set 4f7a \"\"    # no zone")]
     Set {
         /// The node: its name, one of its addresses, its id or a prefix of its id
@@ -75,10 +75,7 @@ pub async fn run(command: ZoneCommand) -> anyhow::Result<()> {
         ZoneCommand::Set { node, zone, connection } => {
             let node = connection.client()?.call(endpoints::SET_ZONE, &SetZoneRequest { node, zone }).await?;
             let zone = if node.zone.is_empty() { "no zone".to_owned() } else { format!("zone {}", node.zone) };
-            let text = format!(
-                "node {} is in {zone}; this applies to new writes, and `cairn rebalance apply` moves existing data\n",
-                node.name()
-            );
+            let text = format!("node {} is in {zone}; repair moves existing data if it then survives more zones\n", node.name());
             output::print(connection.json, &node, text)
         }
         ZoneCommand::Prefer { zone, connection } => {

@@ -348,7 +348,7 @@ mod tests {
     #[test]
     fn request_round_trips_through_query_and_body() {
         for (name, flag) in [("disk 3&node=1", false), ("ä+", true)] {
-            let request = DrainRequest { name: name.to_owned(), node: flag, undo: flag };
+            let request = DrainRequest { name: name.to_owned(), node: flag, undo: flag, allow_lower_redundancy: flag };
             let get = HttpRequest::encode(PLAN_DRAIN.route, json!(request));
             assert_eq!(serde_urlencoded::from_str::<DrainRequest>(&get.query).unwrap(), request);
             let post = HttpRequest::encode(DRAIN.route, json!(request));

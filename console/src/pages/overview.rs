@@ -9,7 +9,7 @@ use cairn_admin_api::api::metrics::{HistoryRequest, MetricsHistory};
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind};
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::{ClusterStatus, Fullness};
-use cairn_admin_api::format::capacity::{stranded_bytes, usable_bytes};
+use cairn_admin_api::format::capacity::{stranded_advice, stranded_bytes, usable_bytes};
 use cairn_admin_api::format::{bytes, counted, jobs as job_text, traffic};
 use cairn_admin_api::{Empty, endpoints};
 use maud::{Markup, html};
@@ -122,7 +122,11 @@ fn capacity(status: &ClusterStatus, history: &Result<MetricsHistory>) -> Markup 
             p {
                 "There is room for about " strong { (bytes(usable)) } " of new objects."
                 @if let Some(stranded) = stranded_bytes(status) {
-                    " " (bytes(stranded)) " of the free space is stranded, because it is on too few drives. Add a drive to use it."
+                    " " (bytes(stranded)) " of the free space is stranded"
+                    @match stranded_advice(status) {
+                        Some(advice) => { " " (ui::text(&advice)) "." }
+                        None => ", because it is on too few drives. Add a drive to use it.",
+                    }
                 }
             }
         }

@@ -176,8 +176,7 @@ impl<R: RowSource> Locator<'_, R> {
         let live = StripeLiveRow::get(self.rows, &id)?.unwrap_or(StripeLiveRow { extents: 0, bytes: 0, copied: None });
         let geometry = row.shape.geometry;
         // Only the set of drives matters, not which position is on which drive.
-        let ring_drives =
-            self.layout.ring_of(row.profile()).and_then(|ring| ring.place(id, geometry.positions(), &|_| true).ok());
+        let ring_drives = self.layout.ring_of(row.profile()).and_then(|ring| ring.place(id, geometry, &|_| true).ok());
         let ring_drives = ring_drives.unwrap_or_default();
         let has = |drive: &DriveId| row.positions.iter().any(|placed| placed.drive == *drive);
         let mut substitutes = ring_drives.iter().filter(|drive| !has(drive));

@@ -7,15 +7,18 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::drive::SetDriveClassRequest;
 use cairn_admin_api::api::profile::{
     self as api, ApplyProfileRequest, Profile, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
-    RemoteClassRequest, StandardPlan, StandardPlanRequest,
+    RemoteClassRequest, StandardPlan, StandardPlanRequest, SurvivalChange,
 };
 use cairn_admin_api::format::counted;
-use cairn_core::{Drives, Geometry};
+use cairn_core::{Drives, FailureDomain, Geometry};
 use cairn_metadata::{Client, View, query};
+use cairn_placement::Layout;
 use cairn_repair::scan::drive_states;
+use cairn_state_machine::batch::RELEASE_0_5_VERSION;
 use cairn_state_machine::operation::{BackupChange, ProfileChange, RepairCommand};
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{INSTANT_ACCESS_CLASSES, ProfileId, ProfileRow};
@@ -25,7 +28,7 @@ use cairn_state_machine::{Operation, Row};
 use super::bucket;
 use crate::api_error::{Result, commit, conflict, invalid, not_found};
 use crate::drives::names::Names;
-use crate::status::{StatusService, bucket_name, classes, standard};
+use crate::status::{StatusService, bucket_name, classes, standard, survival};
 
 use crate::maintenance::bucket_profile::{self, by_class};
 
@@ -52,7 +55,8 @@ pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<Profil
         let class = by_id(profile).map_or_else(String::new, |row| row.class.clone());
         buckets.push(api::BucketProfile { bucket, class, reencoded: recoded });
     }
-    let proposed = standard::propose(by_id(ProfileId::STANDARD), active_drives(&view)?);
+    let layout = Layout::read(&view)?;
+    let proposed = standard::recommend(&layout, &standard::of_standard(&layout, space.clone()));
     let mut usage = classes::usage(&view, &service.drives)?;
     service.add_capacity(&mut usage, &space)?;
     let profiles = all.iter().map(|(_, ProfileRow { class, geometry, .. })| Profile {
@@ -66,7 +70,7 @@ pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<Profil
     Ok(Profiles {
         profiles: profiles.collect(),
         buckets,
-        proposed: proposed.map(|geometry| geometry.to_string()),
+        proposed: proposed.map(|scheme| scheme.geometry.to_string()),
         remote_classes: remote.map(|(_, row)| row.class).collect(),
         remote_bytes: CopyLedgerRow::read(&view)?.totals.remote_bytes,
     })
@@ -113,25 +117,79 @@ fn next_id(all: &[(ProfileId, ProfileRow)]) -> ProfileId {
     ProfileId(all.last().map_or(0, |(id, _)| id.0 + 1))
 }
 
+/// A profile as a request would leave it.
+struct PlannedProfile {
+    id: ProfileId,
+    before: Option<ProfileRow>,
+    layout: Layout,
+    survival: SurvivalChange,
+}
+
+impl PlannedProfile {
+    fn new(view: &View, request: &PutProfileRequest) -> Result<Self> {
+        let PutProfileRequest { class, geometry, drive_class, domain, .. } = request;
+        let geometry: Geometry = geometry.parse().map_err(|reason| invalid(format_args!("geometry: {reason}")))?;
+        let all = query::storage_classes(view)?;
+        let known = all.iter().find(|(_, row)| row.class == *class);
+        let (id, before) = (known.map_or(next_id(&all), |(id, _)| *id), known.map(|(_, row)| row.clone()));
+        let mut row = ProfileRow::new(class, geometry);
+        row.drive_class = match drive_class {
+            Some(name) => Some(name.clone()).filter(|name| !name.is_empty()),
+            None => before.as_ref().and_then(|row| row.drive_class.clone()),
+        };
+        let current = Layout::read(view)?;
+        let mut inferred = current.with_profile(id, row.clone()).scheme(id).domain;
+        // A command that repeats the geometry and the drives does not lower the failure domain unasked.
+        if before.as_ref().is_some_and(|it| it.geometry == geometry && it.drive_class == row.drive_class) {
+            inferred = inferred.max(current.scheme(id).domain);
+        }
+        let domain = domain.unwrap_or(inferred);
+        if domain != inferred && !stores_domains(view)? {
+            return Err(conflict(format_args!(
+                "{geometry} has the failure domain {inferred} until the upgrade is finalized: see `cairn upgrade status`"
+            )));
+        }
+        let layout = current.with_profile(id, ProfileRow { domain: Some(domain), ..row });
+        let scheme = layout.scheme(id);
+        if domain > FailureDomain::Drive && layout.shape(layout.expected_drives_of(id)).fit(scheme).is_none() {
+            return Err(invalid(format_args!(
+                "{geometry} cannot survive the loss of a {domain}: it needs parity, and {} in at least two {domain}s",
+                counted(geometry.tolerance().max(1) + 1, "drive")
+            )));
+        }
+        let survived_before = before.as_ref().map(|_| survival::of(&current, id));
+        let survival =
+            SurvivalChange { class: class.clone(), before: survived_before, after: survival::of(&layout, id) };
+        Ok(Self { id, before, layout, survival })
+    }
+}
+
+fn stores_domains(view: &View) -> Result<bool> {
+    Ok(ClusterRow::version(view)? >= RELEASE_0_5_VERSION)
+}
+
 pub(super) async fn put(service: Arc<StatusService>, request: PutProfileRequest) -> Result<Profiles> {
     let client = service.client.clone();
-    let PutProfileRequest { class, geometry, drive_class, allow_lower_redundancy: lowers } = request;
-    if class.is_empty() {
+    if request.class.is_empty() {
         return Err(invalid("class must not be empty"));
     }
-    let geometry: Geometry = geometry.parse().map_err(|reason| invalid(format_args!("geometry: {reason}")))?;
     let view = client.read().await?;
-    let all = query::storage_classes(&view)?;
-    let next = next_id(&all);
-    let (id, from) =
-        all.iter().find(|(_, row)| row.class == class).map_or((next, None), |(id, row)| (*id, Some(row.geometry)));
-    let drives = active_drives(&view)?;
-    if geometry.fit(drives).is_none() {
+    let PlannedProfile { id, before, layout, survival } = PlannedProfile::new(&view, &request)?;
+    let PutProfileRequest { class, drive_class, allow_lower_redundancy, .. } = request;
+    let (geometry, from) = (layout.geometry(id), before.map(|row| row.geometry));
+    let drives = layout.active_drives().count();
+    if drives <= geometry.tolerance() {
         let (required, active) = (counted(geometry.tolerance() + 1, "drive"), counted(drives, "active drive"));
         return Err(invalid(format_args!("{geometry} needs at least {required}, and the cluster has {active}")));
     }
+    if let Some(lost) = survival.lost_domain().filter(|_| !allow_lower_redundancy) {
+        return Err(invalid(format_args!(
+            "{class} would tolerate fewer failures, and no longer the loss of a {lost}, and this was not confirmed"
+        )));
+    }
+    let domain = stores_domains(&view)?.then_some(survival.after.domain);
     let mut changes =
-        vec![ProfileChange::Put { id, class: class.clone(), geometry, from, allow_lower_redundancy: lowers }];
+        vec![ProfileChange::Put { id, class: class.clone(), geometry, from, allow_lower_redundancy, domain }];
     if let Some(name) = drive_class {
         let drive_class = Some(name).filter(|name| !name.is_empty());
         let is_member = |row: &DriveRow| row.state == DriveState::Active && row.class == drive_class;
@@ -167,8 +225,18 @@ pub(super) async fn set_drive_class(service: Arc<StatusService>, request: SetDri
 }
 
 pub(super) async fn plan_standard(service: Arc<StatusService>, request: StandardPlanRequest) -> Result<StandardPlan> {
-    let requested = request.geometry.map(|text| text.parse::<Geometry>()).transpose();
-    standard::plan(&service, requested.map_err(|reason| invalid(format_args!("geometry: {reason}")))?).await
+    let StandardPlanRequest { geometry, class, drive_class, domain } = request;
+    let Some(geometry) = geometry else {
+        return Ok(StandardPlan { change: standard::plan(&service, None).await?, survival: None });
+    };
+    let class = class.unwrap_or_else(|| "STANDARD".to_owned());
+    let request = PutProfileRequest { class, geometry, drive_class, domain, allow_lower_redundancy: false };
+    let planned = PlannedProfile::new(&service.client.read().await?, &request)?;
+    let change = match planned.id == ProfileId::STANDARD && request.drive_class.is_none() {
+        true => standard::plan(&service, Some(planned.layout.scheme(planned.id))).await?,
+        false => None,
+    };
+    Ok(StandardPlan { change, survival: Some(planned.survival) })
 }
 
 pub(super) async fn plan((client, drives): (Client, Arc<Drives>), request: ProfilePlanRequest) -> Result<ProfilePlan> {
@@ -203,8 +271,4 @@ pub(super) async fn apply(
 async fn reencode_now(client: &Client) -> Result<()> {
     commit(client, vec![Operation::ControlRepair(RepairCommand::Run)]).await?;
     Ok(())
-}
-
-fn active_drives(view: &View) -> Result<usize> {
-    Ok(drive_states(view)?.values().filter(|row| row.state == DriveState::Active).count())
 }

@@ -1,6 +1,6 @@
 //! Plans the move of a bucket to another storage profile: what it costs, and whether it lowers the redundancy or must be refused.
 
-use cairn_admin_api::api::profile::ProfilePlan;
+use cairn_admin_api::api::profile::{ProfilePlan, SurvivalChange};
 use cairn_core::{BucketId, Drives};
 use cairn_metadata::{View, query};
 use cairn_placement::Layout;
@@ -10,7 +10,7 @@ use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKin
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 
 use crate::api_error::{Result, invalid, not_found};
-use crate::status::classes;
+use crate::status::{classes, survival};
 
 /// A conservative estimate of the write rate of re-encoding on idle drives, including parity. The job pauses for as long as it
 /// works, so a plan doubles the resulting time.
@@ -43,7 +43,10 @@ pub fn plan(view: &View, drives: &Drives, (id, row): (BucketId, BucketRow), clas
     } else {
         (written_bytes > free_bytes).then_some("the drives do not have enough free space")
     };
+    let (layout, current_id) = (Layout::read(view)?, by_class(view, &current.class)?.0);
+    let before = Some(survival::of(&layout, current_id));
     Ok(ProfilePlan {
+        survival: Some(SurvivalChange { class: target.class.clone(), before, after: survival::of(&layout, target_id) }),
         bucket: row.name.to_string(),
         class: target.class,
         geometry: geometry.to_string(),
@@ -53,7 +56,7 @@ pub fn plan(view: &View, drives: &Drives, (id, row): (BucketId, BucketRow), clas
         free_bytes,
         survives: geometry.tolerance(),
         lowers_redundancy,
-        loses_failure_domains: Layout::read(view)?.loses_failure_domains(by_class(view, &current.class)?.0, target_id),
+        loses_failure_domains: layout.loses_failure_domains(current_id, target_id),
         seconds: (written_bytes.saturating_mul(2) / BYTES_PER_SECOND).max(1),
         refused: refused.map(str::to_owned),
     })

@@ -9,13 +9,14 @@ use std::time::Duration;
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::DriveRequest;
 use cairn_admin_api::api::node::Liveness;
-use cairn_core::{ChunkStore as _, DriveId, Geometry, LogIndex, NodeId};
+use cairn_core::{ChunkStore as _, ClusterShape, DriveId, LogIndex, NodeId, Scheme};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_metadata::{Client, View};
+use cairn_placement::Layout;
 use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
 use cairn_repair::{Readable, find_readable};
-use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::session::SessionRow;
 use cairn_state_machine::rows::standby::Site;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
@@ -28,6 +29,7 @@ use crate::drives::names::Names;
 use crate::peers::forward;
 use crate::peers::rpc::FIND_UNREAD_DRIVE;
 use crate::status::nodes::NodeDirectory;
+use crate::status::survival::Departure;
 use crate::status::{StatusService, bucket_name, transfers};
 
 /// Longer than a node waits for a disk that hangs.
@@ -46,7 +48,9 @@ pub async fn plan(drainer: Arc<Drainer>, request: DrainRequest) -> Result<DrainP
 }
 
 pub async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<DrainPlan> {
-    let (plan, operations) = drainer.prepare(&request).await?;
+    let (plan, changes, departure) = drainer.prepare(&request).await?;
+    let mut operations = departure.confirm(request.allow_lower_redundancy)?;
+    operations.extend(changes);
     if !operations.is_empty() {
         commit(&drainer.nodes.client, operations).await?;
     }
@@ -158,7 +162,7 @@ async fn wait_for_earlier_requests(client: &Client, index: LogIndex) -> Result<V
 }
 
 impl Drainer {
-    async fn prepare(&self, request: &DrainRequest) -> Result<(DrainPlan, Vec<Operation>)> {
+    async fn prepare(&self, request: &DrainRequest) -> Result<(DrainPlan, Vec<Operation>, Departure)> {
         if request.name.is_empty() {
             return Err(invalid("name must not be empty"));
         }
@@ -177,6 +181,7 @@ impl Drainer {
             Some(drive) => DriveLedgerRow::get(&view, drive)?.is_none_or(|ledger| ledger.chunks == 0),
             None => false,
         };
+        let layout = Layout::read(&view)?;
         let plan = if request.undo {
             selected.retain(|drive| states[drive].state == DriveState::Draining);
             if selected.is_empty() {
@@ -190,9 +195,9 @@ impl Drainer {
             for dir in selected.iter().filter_map(|drive| takeover::outer(Path::new(&states[drive].label))) {
                 self.require_complete_takeover(&view, dir)?;
             }
-            let standard = ProfileRow::get(&view, &ProfileId::STANDARD)?.map(|row| row.geometry);
+            let remaining = layout.shape(layout.active_drives().without(&selected).iter());
             let plan = drain::plan(&view, &self.status.drives, &self.devices(), &selected).await?;
-            plan.map_err(|error| conflict(refusal(&error, standard)))?
+            plan.map_err(|error| conflict(refusal(&error, layout.scheme(ProfileId::STANDARD), &remaining)))?
         };
         drop(view);
         let rate = match self.status.repair_status.jobs().bytes_per_second(self.status.clock.elapsed()) {
@@ -207,6 +212,8 @@ impl Drainer {
         let changing = selected.iter().filter(|drive| states[drive].state != to);
         let operations =
             changing.map(|&drive| Operation::SetDriveState { drive, from: states[&drive].state, to }).collect();
+        let departure = if request.undo { Departure::default() } else { Departure::of(&layout, &selected) };
+        let standard = departure.changes.first();
         let plan = DrainPlan {
             drives: selected.iter().map(|drive| (drive.to_string(), names.drive(*drive))).collect(),
             undo: request.undo,
@@ -216,10 +223,11 @@ impl Drainer {
             headroom_bytes: plan.free_bytes,
             seconds: rate.map(|rate| plan.bytes.div_ceil(rate)),
             survives_drives: plan.survives_drives,
-            survives_nodes_now: plan.survives_nodes_now,
-            survives_nodes_after: plan.survives_nodes_after,
+            survives_nodes_now: standard.and_then(|it| it.before.as_ref()?.nodes).unwrap_or(0),
+            survives_nodes_after: standard.and_then(|it| it.after.nodes).unwrap_or(0),
+            profiles: departure.changes.clone(),
         };
-        Ok((plan, operations))
+        Ok((plan, operations, departure))
     }
 
     /// Fails if `dir` may hold MinIO files that are not yet copied, or the server's keys. A drain moves neither, so they would be
@@ -248,14 +256,15 @@ impl Drainer {
 
 /// The message for a refused drain, with a remedy. If STANDARD fits on the remaining drives, only existing stripes are too wide,
 /// so it suggests re-encoding them. Otherwise it suggests a narrower STANDARD.
-fn refusal(error: &DrainPlanError, standard: Option<Geometry>) -> String {
-    match (error, standard) {
-        (DrainPlanError::TooFewDrives { geometry, left }, Some(standard)) if standard.positions() <= *left => format!(
-            "{error}, or re-encode the existing {geometry} data as {standard} with `cairn profile apply BUCKET STANDARD` \
-             (BUCKET is each one in `cairn bucket ls`)"
+fn refusal(error: &DrainPlanError, standard: Scheme, remaining: &ClusterShape) -> String {
+    match error {
+        DrainPlanError::TooFewDrives { geometry, left } if standard.geometry.positions() <= *left => format!(
+            "{error}, or re-encode the existing {geometry} data as {} with `cairn profile apply BUCKET STANDARD` \
+             (BUCKET is each one in `cairn bucket ls`)",
+            standard.geometry
         ),
-        (DrainPlanError::TooFewDrives { left: left @ 2.., .. }, Some(standard)) => {
-            let narrower = standard.fit(*left).unwrap_or(Geometry::standard_for(*left));
+        DrainPlanError::TooFewDrives { left: 2.., .. } => {
+            let narrower = remaining.fit(standard).unwrap_or_else(|| remaining.default_scheme()).geometry;
             format!("{error}, or narrow the profile with `cairn profile set-default {narrower}`")
         }
         _ => error.to_string(),
@@ -281,9 +290,12 @@ mod tests {
     #[test]
     fn refusal_suggests_re_encoding_only_if_standard_fits() {
         let error = DrainPlanError::TooFewDrives { geometry: "6+3".parse().unwrap(), left: 8 };
-        assert!(refusal(&error, "4+2".parse().ok()).contains("cairn profile apply BUCKET STANDARD"));
+        let scheme =
+            |geometry: &str| Scheme { geometry: geometry.parse().unwrap(), domain: cairn_core::FailureDomain::Drive };
+        let remaining = ClusterShape::new([("", 8)]);
+        assert!(refusal(&error, scheme("4+2"), &remaining).contains("cairn profile apply BUCKET STANDARD"));
         assert_eq!(
-            refusal(&error, "6+3".parse().ok()),
+            refusal(&error, scheme("6+3"), &remaining),
             format!("{error}, or narrow the profile with `cairn profile set-default 5+3`")
         );
     }

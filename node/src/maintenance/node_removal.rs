@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::node::{Liveness, NodeRemoval, RemoveNodeRequest};
 use cairn_admin_api::format::shell::quote;
+use cairn_placement::Layout;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::Operation;
 use cairn_state_machine::row::Row;
@@ -19,6 +20,7 @@ use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
 use crate::api_error::{Result, commit, conflict, unavailable};
 use crate::control::voters;
 use crate::status::nodes::NodeDirectory;
+use crate::status::survival::Departure;
 
 /// Performs as many steps as are possible now. If the metadata refuses a step, the error is `unavailable`, because a retry may
 /// succeed.
@@ -38,6 +40,18 @@ pub async fn remove(nodes: Arc<NodeDirectory>, request: RemoveNodeRequest) -> Re
     let view = client.read().await?;
     let mut drives = drive_states(&view)?;
     drives.retain(|_, row| row.node == id && row.state != DriveState::Removed);
+    let mut chunks_left = 0;
+    for drive in drives.keys() {
+        chunks_left += DriveLedgerRow::get(&view, drive)?.map_or(0, |ledger| ledger.chunks);
+    }
+    let departure = Departure::of(&Layout::read(&view)?, &drives.keys().copied().collect());
+    let profiles = departure.changes.clone();
+    if request.plan_only {
+        return Ok(NodeRemoval { node: node.id, name, removed: false, chunks_left, profiles });
+    }
+    // The failure domains are lowered only at the end, because the node may return until then.
+    let mut last_step = departure.confirm(request.allow_lower_redundancy)?;
+    last_step.push(Operation::RemoveNode(id));
     let in_use = drives.iter().filter(|(_, row)| row.state != DriveState::Lost);
     let declare_lost: Vec<_> =
         in_use.map(|(&drive, row)| Operation::SetDriveState { drive, from: row.state, to: DriveState::Lost }).collect();
@@ -49,16 +63,12 @@ pub async fn remove(nodes: Arc<NodeDirectory>, request: RemoveNodeRequest) -> Re
         }
         commit(client, declare_lost).await.map_err(unavailable)?;
     }
-    let mut chunks_left = 0;
-    for drive in drives.keys() {
-        chunks_left += DriveLedgerRow::get(&view, drive)?.map_or(0, |ledger| ledger.chunks);
-    }
     if chunks_left == 0 {
         for member in voters::member_ids(&view, id)? {
             client.remove_member(member).await.map_err(unavailable)?;
         }
         drop(view);
-        commit(client, vec![Operation::RemoveNode(id)]).await.map_err(unavailable)?;
+        commit(client, last_step).await.map_err(unavailable)?;
     }
-    Ok(NodeRemoval { node: node.id, name, removed: chunks_left == 0, chunks_left })
+    Ok(NodeRemoval { node: node.id, name, removed: chunks_left == 0, chunks_left, profiles })
 }

@@ -24,9 +24,9 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 
 use crate::drives::registry::RegistryError;
-use crate::peers::move_chunks;
 use crate::peers::rpc::{CLIENT_LATENCY, NODE_INFO, RELAY_DAMAGE, REPORT_DAMAGE};
 use crate::peers::view::ClusterView;
+use crate::peers::{move_chunks, node_info};
 
 /// Whether a node is serving client requests, in the form that release 0.3.0 expects: two maps that were once latency histograms.
 /// Any entry means yes.
@@ -208,6 +208,10 @@ impl RepairPeers for ClusterView {
     fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool> {
         let call = Call::new(ServiceId::CONTROL, NODE_INFO, Bytes::new());
         async move { self.pool.call(node, Class::Control, call, POLL_TIMEOUT).await.is_ok() }.boxed()
+    }
+
+    fn version_max(&self, node: NodeId) -> BoxFuture<'_, Option<u8>> {
+        async move { Some(node_info::request(&self.pool, node).await.ok()?.version_max) }.boxed()
     }
 }
 

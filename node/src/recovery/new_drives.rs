@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 
 use cairn_admin_api::format::{bytes, counted};
 use cairn_backup::store::Location;
+use cairn_core::FailureDomain;
 use cairn_core::{Geometry, WallTime};
 use cairn_metadata::query::{self, StoredVersion, VERSION_TABLES};
 use cairn_metadata::restore::Restored;
@@ -134,7 +135,7 @@ impl NewNode {
         let drives = node.locked.dirs().len();
         let awaits_nodes = self.is_cluster_node && !findings.is_drill;
         let suggested = Geometry::standard_for(drives);
-        let fitted = |geometry: Geometry| if awaits_nodes { Some(geometry) } else { geometry.fit(drives) };
+        let fitted = |geometry: Geometry| if awaits_nodes { Some(geometry) } else { geometry.narrowed_to(drives) };
         let mut operations = Vec::new();
         for (id, row) in query::profiles(rows)? {
             let (class, before) = (row.class, row.geometry);
@@ -156,8 +157,24 @@ impl NewNode {
                 findings.warnings.push(format!(
                     "{class} changes from {before} to {geometry}, and survives the loss of {survived}{less}."
                 ));
-                let change =
-                    ProfileChange::Put { id, class, geometry, from: Some(before), allow_lower_redundancy: true };
+            }
+            // One server survives no node or zone.
+            let lost_domain = row.domain.filter(|&domain| domain > FailureDomain::Drive && !awaits_nodes);
+            if let Some(domain) = lost_domain {
+                findings
+                    .warnings
+                    .push(format!("On this one server, {class} no longer survives the loss of a {domain}."));
+            }
+            if geometry != before || lost_domain.is_some() {
+                let domain = lost_domain.map(|_| FailureDomain::Drive);
+                let change = ProfileChange::Put {
+                    id,
+                    class,
+                    geometry,
+                    from: Some(before),
+                    allow_lower_redundancy: true,
+                    domain,
+                };
                 operations.push(Operation::Profile(change));
             }
         }

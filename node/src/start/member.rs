@@ -279,7 +279,8 @@ async fn finish_joining(
     peers.recovery.withdraw_consent().await;
     let is_joining = identity.membership().is_some_and(|it| it.stage == MemberStage::Joining);
     let sources = RootKeySources { is_cluster: true, is_joining, ..options.root_key.clone() };
-    let root_key = root_key::resolve(env, store, locked, sources, options.zone.clone()).await?;
+    let founder = root_key::Founder { zone: options.zone.clone(), stores_chunks: options.roles.storage };
+    let root_key = root_key::resolve(env, store, locked, sources, founder).await?;
     identity.mark_joined(locked)?;
     locked.mark_formed()?;
     let client =

@@ -81,14 +81,22 @@ pub struct RootKey {
     pub notices: Vec<String>,
 }
 
-/// Waits until the metadata is ready, bootstrapping the cluster in `zone` if it is new, and returns the root key in
+/// The first node of a new cluster.
+#[derive(Debug)]
+pub struct Founder {
+    pub zone: String,
+    /// Whether its drives take chunks, and not only the metadata.
+    pub stores_chunks: bool,
+}
+
+/// Waits until the metadata is ready, bootstrapping the cluster if it is new, and returns the root key in
 /// force.
 pub async fn resolve(
     env: &Environment,
     store: &MetadataStore,
     locked: &LockedDrives,
     sources: RootKeySources,
-    zone: String,
+    founder: Founder,
 ) -> Result<RootKey, StartFailure> {
     let secret_cipher = SecretCipher::new(locked.secret().expose());
     let mut is_bootstrapped_now = false;
@@ -97,7 +105,7 @@ pub async fn resolve(
         Err(StartError::NotBootstrapped) => {
             let key = sources.from_env.clone().or(sources.saved.clone());
             let key = key.unwrap_or_else(|| Credentials::generate(&*env.entropy));
-            let bootstrap = bootstrap_operation(env, locked, (&secret_cipher, &key), zone)?;
+            let bootstrap = bootstrap_operation(env, locked, (&secret_cipher, &key), founder)?;
             store.node.bootstrap(bootstrap).await.map_err(anyhow::Error::from)?;
             store.node.ready().await?;
             is_bootstrapped_now = true;
@@ -285,14 +293,15 @@ fn bootstrap_operation(
     env: &Environment,
     locked: &LockedDrives,
     (secret_cipher, key): (&SecretCipher, &Credentials),
-    zone: String,
+    founder: Founder,
 ) -> anyhow::Result<Operation> {
+    let dirs = if founder.stores_chunks { locked.dirs() } else { &[] };
     Ok(Operation::Bootstrap {
         cluster: locked.cluster(),
         node: locked.node(),
-        zone,
-        drives: locked.dirs().iter().map(|dir| new_drive(dir)).collect(),
-        standard: Geometry::standard_for(locked.dirs().len()),
+        zone: founder.zone,
+        drives: dirs.iter().map(|dir| new_drive(dir)).collect(),
+        standard: Geometry::standard_for(dirs.len()),
         access_key: key.access_key.clone(),
         encrypted_secret: ByteVec::from(secret_cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?),
         voter: FIRST_VOTER,

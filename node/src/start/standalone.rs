@@ -84,7 +84,8 @@ impl NodeRuntime {
             .filter(|_| evidence.policy.bootstrapped)
             .unwrap_or_else(|| Credentials::generate(&*env.entropy));
         let root_key = RootKeySources { saved: Some(saved), ..root_key };
-        let root_key = root_key::resolve(&env, &store, locked, root_key, String::new()).await?;
+        let founder = root_key::Founder { zone: String::new(), stores_chunks: true };
+        let root_key = root_key::resolve(&env, &store, locked, root_key, founder).await?;
         let client = store.node.client(SessionKind::Gateway).await.map_err(anyhow::Error::from)?;
         let registry = Registry::read(&client).await?;
         let plan = loop {

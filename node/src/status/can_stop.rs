@@ -14,8 +14,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, find_node};
-use cairn_admin_api::api::status::Fullness;
-use cairn_admin_api::format::{counted, counted_phrase};
+use cairn_admin_api::api::problem::{Problem, ProblemKind};
+use cairn_admin_api::api::repair::RepairJobKind;
+use cairn_admin_api::api::status::{ClusterStatus, Fullness};
+use cairn_admin_api::format::{counted, counted_phrase, jobs};
 use cairn_cluster::Liveness;
 use cairn_core::{DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::{View, query};
@@ -43,6 +45,7 @@ pub async fn check(service: Arc<StatusService>, request: CanStopRequest) -> Resu
     let status = service.cluster().await?;
     let node = find_node(&status.nodes, &request.node)?;
     let verdict = |reasons: Vec<String>| CanStop {
+        next: if reasons.is_empty() { Vec::new() } else { next_steps(&status) },
         node: node.id.clone(),
         name: node.name().to_owned(),
         safe: reasons.is_empty(),
@@ -93,6 +96,31 @@ pub async fn check(service: Arc<StatusService>, request: CanStopRequest) -> Resu
     Ok(verdict(reasons))
 }
 
+/// What makes it safe to stop a node, and about when.
+fn next_steps(status: &ClusterStatus) -> Vec<String> {
+    let is_obstacle = |problem: &Problem| {
+        let limitations =
+            [ProblemKind::ProfileSurvivesNoNode, ProblemKind::WritesNeedEveryNode, ProblemKind::NoRedundancy];
+        let is_failure = problem.is_about_redundancy() && problem.severity.needs_attention();
+        is_failure || limitations.into_iter().any(|kind| problem.is(kind))
+    };
+    let mut steps: Vec<String> = status.problems().into_iter().filter(is_obstacle).map(|it| it.next).collect();
+    steps.dedup();
+    if status.metadata.voters_target < 3 {
+        steps.push("Add nodes until three are voters (docs/how-to/cluster.md).".to_owned());
+    }
+    if let Some(job) = jobs::active(&status.repair.jobs).find(|job| job.kind == RepairJobKind::Rebuild) {
+        steps.push(format!("Wait for repair ({}).", jobs::summary(job)));
+    }
+    if status.capacity.drives.iter().any(|drive| drive.state == Fullness::Full) {
+        steps.push("Full drives do not count for writes: free some space on them, or add drives.".to_owned());
+    }
+    if steps.is_empty() {
+        steps.push("No failure is known. After the start of a node, this normally ends within a minute.".to_owned());
+    }
+    steps
+}
+
 /// The other nodes that report being ready. A node that has just started is not ready until it has caught up.
 async fn ready_nodes(cluster: &ClusterView, drives: &Drives, nodes: &[Node], stopping: NodeId) -> ReadyNodes {
     let members = cluster.members.borrow().clone();
@@ -138,15 +166,16 @@ fn strongest_in_use(rows: &impl RowSource) -> Result<Option<Geometry>, RowError>
     Ok(in_use.into_iter().max_by_key(|geometry| geometry.tolerance()))
 }
 
-/// The reasons why a remaining node could not write stripes of `geometry` to the drives that are `left`.
+/// The reasons why a remaining node could not write stripes of `geometry` to the drives that are `left`. It does not matter on
+/// which nodes they are, because a write may exceed the limit of its failure domain while a node is down.
 fn writers(geometry: Geometry, left: &BTreeSet<DriveId>, present: &ReadyNodes) -> Vec<String> {
-    if geometry.fit(left.len()).is_none() {
+    if geometry.narrowed_to(left.len()).is_none() {
         let (left, required) = (counted(left.len(), "drive"), geometry.tolerance() + 1);
         return vec![format!("{left} would be left, and writes with {geometry} need at least {required}")];
     }
     let short = present.iter().filter_map(|(node, writes_to)| {
         let reached = writes_to.as_ref()?.intersection(left).count();
-        geometry.fit(reached).is_none().then(|| {
+        geometry.narrowed_to(reached).is_none().then(|| {
             format!(
                 "node {node} writes to {reached} of the {} drives that would be left, and that is too few",
                 left.len()

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::profile::ClassUsage;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_core::capacity::Fullness;
 use cairn_core::{DriveId, Drives};
 use cairn_metadata::query;
-use cairn_placement::{DriveSpace, Layout};
+use cairn_placement::{DriveSpace, Layout, Shortage, UsableDrives};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileLedgerRow};
@@ -20,14 +21,20 @@ use crate::api_error::Result;
 use crate::drives::report::StorageReport;
 
 impl StatusService {
-    /// The free space of the drives that accept writes, as input for [`Layout::capacity`].
+    /// The free space of the drives that accept writes or are full, as input for [`Layout::capacity`].
     pub async fn drive_space(&self) -> Result<BTreeMap<DriveId, DriveSpace>> {
         let probes = Probes::of_alive(self.cluster_view.as_ref()).await;
-        let usable = self.topology.usable(&*self.topology.layout()?);
-        let free =
-            usable.iter().filter_map(|drive| Some((drive, self.drives.get(drive).ok()?.health().available_bytes)));
+        let mut free = Vec::new();
+        for drive in self.topology.layout()?.active_drives().iter() {
+            let Ok(store) = self.drives.get(drive) else { continue };
+            match store.writable() {
+                Ok(()) => free.push((drive, store.health().available_bytes)),
+                Err(fault) if fault.is_full() => free.push((drive, 0)),
+                Err(_) => {}
+            }
+        }
         let local = self.local_drives.report(None);
-        Ok(with_filesystems(free, probes.storage_reports().chain([&local])))
+        Ok(with_filesystems(free.into_iter(), probes.storage_reports().chain([&local])))
     }
 
     /// Adds the usable capacity, computed from `space`, to the `classes` that [`usage`] has returned.
@@ -41,9 +48,8 @@ impl StatusService {
         let is_metadata_full = ClusterRow::get(&view, &())?.iter().flat_map(ClusterRow::full_nodes).next().is_some();
         for (id, profile) in query::profiles(&view)? {
             let Some(usage) = classes.get_mut(&profile.class) else { continue };
-            let geometry =
-                layout.plain_copies(&self.client, &self.drives, profile.geometry).unwrap_or(profile.geometry);
-            let capacity = layout.capacity(id, geometry, space);
+            let capacity = layout.capacity(id, layout.wanted_scheme(&self.client, &self.drives, id), space);
+            usage.survival = Some(super::survival::of(&layout, id));
             usage.free_bytes = capacity.free_bytes;
             usage.usable_bytes = Some(if usage.full || is_metadata_full { 0 } else { capacity.usable_bytes });
             usage.stranded_bytes = Some(capacity.stranded_bytes);
@@ -57,11 +63,12 @@ pub(super) fn observed_space(
     status: &ClusterStatus,
     reports: &BTreeMap<String, StorageReport>,
 ) -> BTreeMap<DriveId, DriveSpace> {
-    let writable = status.drives.iter().filter(|drive| drive.problem.is_none());
-    with_filesystems(
-        writable.filter_map(|drive| Some((drive.id.parse().ok()?, drive.available_bytes?))),
-        reports.values(),
-    )
+    let free = |drive: &Drive| match drive.problem {
+        None => Some((drive.id.parse().ok()?, drive.available_bytes?)),
+        Some(_) if drive.out_of_space => Some((drive.id.parse().ok()?, 0)),
+        Some(_) => None,
+    };
+    with_filesystems(status.drives.iter().filter_map(free), reports.values())
 }
 
 /// Groups the drives by filesystem, according to `reports`. A drive that no report describes counts as a filesystem of its own.
@@ -99,10 +106,13 @@ pub fn usage(rows: &impl RowSource, drives: &Drives) -> Result<BTreeMap<String, 
     }
     let others: Option<u64> = stored.values().copied().sum();
     stored.insert(ProfileId::STANDARD, others.and_then(|others| total.checked_sub(others)));
+    let fullness = |drive| drives.get(drive).map_or(Fullness::Normal, |store| store.health().fullness());
     let classes = profiles.into_iter().map(|(id, profile)| {
         let lacks_drives = layout.lacks_drives(id);
         let used = writable.iter().filter(|(drive, _)| lacks_drives || layout.belongs(id, *drive));
-        let with_space = used.clone().filter(|(_, health)| health.fullness() != Fullness::Full).count();
+        let up: UsableDrives = used.clone().map(|(drive, _)| *drive).collect();
+        let normal = up.iter().filter(|&drive| fullness(drive) == Fullness::Normal);
+        let written = layout.scheme_for_write(id, layout.scheme(id), &up, &|drive| fullness(drive) == Fullness::Full);
         let usage = ClassUsage {
             drive_class: profile.drive_class,
             drives: states.keys().filter(|drive| layout.belongs(id, **drive)).count(),
@@ -110,7 +120,9 @@ pub fn usage(rows: &impl RowSource, drives: &Drives) -> Result<BTreeMap<String, 
             usable_bytes: None,
             stranded_bytes: None,
             stored_bytes: stored[&id],
-            full: with_space < used.clone().count() && profile.geometry.fit(with_space).is_none(),
+            full: written == Err(Shortage::Space),
+            has_room: layout.shape(normal).fit(layout.scheme(id)).is_some(),
+            survival: None,
             free_bytes: used.map(|(_, health)| health.available_bytes).fold(0, u64::saturating_add),
         };
         (profile.class, usage)

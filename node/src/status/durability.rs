@@ -168,8 +168,10 @@ fn healing(
     let overhead = |geometry: Geometry| geometry.positions() as f64 / geometry.k() as f64;
     let (mut growth, mut all_fit) = (0.0f64, true);
     for &geometry in assigned.iter().chain([&standard]) {
-        let remaining = geometry.fit(healthy.len().saturating_sub(1)).filter(|_| standard.tolerance() > 0);
-        let (Some(now), Some(remaining)) = (geometry.fit(healthy.len()), remaining) else { return Healing::NeedsDrive };
+        let remaining = geometry.narrowed_to(healthy.len().saturating_sub(1)).filter(|_| standard.tolerance() > 0);
+        let (Some(now), Some(remaining)) = (geometry.narrowed_to(healthy.len()), remaining) else {
+            return Healing::NeedsDrive;
+        };
         growth = growth.max(overhead(remaining) / overhead(now));
         all_fit &= remaining == geometry;
     }

@@ -125,9 +125,8 @@ impl StatusService {
                 .saturating_sub(total_bytes / 100 * u64::from(self.imports.reserve_percent(is_pruning)));
         }
         let layout = self.topology.layout()?;
-        let standard = layout.geometry(ProfileId::STANDARD);
-        let geometry = layout.plain_copies(&self.client, &self.drives, standard).unwrap_or(standard);
-        Ok(layout.capacity(ProfileId::STANDARD, geometry, &space).usable_bytes)
+        let scheme = layout.wanted_scheme(&self.client, &self.drives, ProfileId::STANDARD);
+        Ok(layout.capacity(ProfileId::STANDARD, scheme, &space).usable_bytes)
     }
 
     /// Fails if pruning is blocked by a condition that only an operator can resolve.

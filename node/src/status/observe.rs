@@ -13,8 +13,8 @@ use cairn_admin_api::api::verdict::SafetyLevel;
 use cairn_admin_api::format::safety::standard_tolerance;
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{DriveId, Geometry, NodeId, WallTime};
-use cairn_metadata::query;
-use cairn_placement::Layout;
+use cairn_metadata::{View, query};
+use cairn_placement::{DriveSpace, Layout};
 use cairn_repair::execute::profile_change;
 use cairn_repair::margins::{Conditions, Damage};
 use cairn_repair::scan::damage::fingerprints;
@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use super::probe::Probes;
 use super::report::refusal;
-use super::verdict::{self, Observations};
+use super::verdict::{self, Observations, ProfileFacts};
 use super::{RPC_TIMEOUT, StatusService, backup, classes, durability, standard};
 use crate::api_error::Result;
 use crate::drives::names::Names;
@@ -157,12 +157,7 @@ impl StatusService {
             margins.iter_mut().flatten().for_each(|(_, margin)| margin.drives = margin.drives.max(0));
         }
         let shared_disks = durability::drives_per_shared_disk(&status, &conditions.disks);
-        let parity_obstacle = match verdict::first_parity(&status) {
-            Some(geometry) if standard_tolerance(&status) == Some(0) => {
-                standard::obstacle(self, &view, space, geometry)?
-            }
-            _ => None,
-        };
+        let parity_obstacle = self.parity_obstacle(&status, &view, &space)?;
         let returning_drives = self.returning_drives(&view, &status)?;
         if !returning_drives.is_empty() {
             count_lost_as_unreachable(&mut status.degraded);
@@ -175,7 +170,7 @@ impl StatusService {
             lapses,
             status: &status,
             margins,
-            profiles: query::profiles(&view)?.into_iter().map(|(id, row)| (id, (row.class, row.geometry))).collect(),
+            profiles: profile_facts(&Layout::read(&view)?),
             profile_changes: profile_changes(&view)?,
             reports,
             disks: conditions.disks,
@@ -197,7 +192,23 @@ impl StatusService {
         status.set_verdict(verdict);
         self.add_durability(&mut status, &view, &shared_disks, healing)?;
         self.describe(&mut status, &probes, &probed)?;
+        super::upgrade::warn_of_refused_writes(&mut status.upgrade, &*self.topology.layout()?, &space);
         Ok(status)
+    }
+
+    /// Why STANDARD should not get parity yet, if it has none.
+    fn parity_obstacle(
+        &self,
+        status: &ClusterStatus,
+        view: &View,
+        space: &BTreeMap<DriveId, DriveSpace>,
+    ) -> Result<Option<String>> {
+        match verdict::first_parity(status) {
+            Some(scheme) if standard_tolerance(status) == Some(0) => {
+                standard::obstacle(self, view, space.clone(), scheme)
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Probes the nodes. Also returns the period, on this node's wall clock, within which they have answered.
@@ -376,6 +387,15 @@ async fn request_report(cluster: &ClusterView, leader: NodeId) -> Result<RepairR
         return Err(RpcError::Unreachable);
     }
     forward::call(&cluster.pool, leader, REPAIR_REPORT, &Empty {}, RPC_TIMEOUT).await
+}
+
+fn profile_facts(layout: &Layout) -> BTreeMap<ProfileId, ProfileFacts> {
+    let mut facts = BTreeMap::new();
+    for (id, row) in layout.profiles() {
+        let shape = layout.shape(layout.expected_drives_of(id));
+        facts.insert(id, ProfileFacts { class: row.class.clone(), scheme: layout.scheme(id), shape });
+    }
+    facts
 }
 
 /// The buckets whose data is being moved to another profile.

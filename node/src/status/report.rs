@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind, RepairStatus, StalledJob, ThrottleStatus};
-use cairn_admin_api::api::status::{ClusterStatus, DataRedundancy, MetadataRedundancy, Usage};
+use cairn_admin_api::api::status::{ClusterStatus, DataRedundancy, ExposedData, MetadataRedundancy, Usage};
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{ChunkStore as _, DriveId, Drives, MonotonicTime, WallTime};
 use cairn_repair::StatusTracker;
@@ -58,7 +58,7 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         cluster: cluster.map(|row| row.id.to_string()).unwrap_or_default(),
         standard: standard.map(|row| row.geometry.to_string()).unwrap_or_default(),
         classes: classes::usage(rows, sources.drives)?,
-        data: data(&redundancy),
+        data: data(&redundancy, rows)?,
         degraded: degraded::objects(rows, sources.repair_status, &stored)?,
         metadata: sources.metadata.clone(),
         stored,
@@ -77,8 +77,18 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
     Ok(status)
 }
 
-fn data(scan: &Redundancy) -> DataRedundancy {
-    DataRedundancy {
+fn data(scan: &Redundancy, rows: &impl RowSource) -> Result<DataRedundancy, RowError> {
+    let profiles = ProfileRow::all(rows)?;
+    let classes = |ids: &std::collections::BTreeSet<ProfileId>| {
+        profiles.iter().filter(|(id, _)| ids.contains(id)).map(|(_, row)| row.class.clone()).collect()
+    };
+    Ok(DataRedundancy {
+        exposed: ExposedData {
+            stripes: scan.exposed.total,
+            bytes_without_room: scan.exposed.bytes_without_room,
+            classes_needing_consent: classes(&scan.exposed.needing_consent),
+            classes_lacking_domains: classes(&scan.exposed.lacking_domains),
+        },
         stripes: scan.stripes,
         stripes_by_margin: scan.stripes_by_margin.clone(),
         stripes_degraded: scan.stripes_degraded,
@@ -94,7 +104,7 @@ fn data(scan: &Redundancy) -> DataRedundancy {
         chunks_unreachable: scan.positions_unreachable,
         as_of_index: scan.as_of_index.map(|index| index.0),
         ..DataRedundancy::default()
-    }
+    })
 }
 
 pub fn drive_state(state: topology::DriveState) -> DriveState {

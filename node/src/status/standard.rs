@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use cairn_admin_api::api::profile::{GeometryChange, GeometryEffect, StandardPlan};
+use cairn_admin_api::api::profile::{GeometryChange, GeometryEffect};
 use cairn_admin_api::format::advice::ADD_DRIVE;
 use cairn_admin_api::format::bytes;
 use cairn_core::capacity::Fullness;
 use cairn_core::chunk_store::DriveHealth;
-use cairn_core::{DriveId, Geometry};
+use cairn_core::{DriveId, FailureDomain, Geometry, Scheme};
 use cairn_metadata::View;
 use cairn_placement::{DriveSpace, Layout};
 use cairn_repair::plan::space::{DriveHeadroom, DriveOutlook, Reencoding, Shortage, forecast};
@@ -18,7 +18,7 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 use cairn_state_machine::{Row, Table};
 
-use super::StatusService;
+use super::{StatusService, survival};
 use crate::api_error::Result;
 use crate::drives::names::Names;
 
@@ -38,14 +38,15 @@ struct Sample {
 }
 
 impl Sample {
-    fn read(view: &View, to: Geometry) -> Result<Self> {
+    /// `is_too_wide` says whether a geometry exceeds the limit of the new failure domain, however its chunks are placed.
+    fn read(view: &View, to: Geometry, is_too_wide: &dyn Fn(Geometry) -> bool) -> Result<Self> {
         let mut sample = Self::default();
         let mut stripes = 0;
         scan_table::<StripeRow>(view, Table::Stripe, &[Table::Stripe as u8], &mut |_, row| {
             let from = row.shape.geometry;
             let stored_bytes = u64::from(row.shape.chunk_bytes) * from.positions() as u64;
             sample.stored_bytes += stored_bytes;
-            if row.profile() == ProfileId::STANDARD && improves(from, to) {
+            if row.profile() == ProfileId::STANDARD && (improves(from, to) || is_too_wide(from)) {
                 sample.replaced_bytes += stored_bytes;
                 sample.data_bytes += row.shape.data_bytes();
                 sample.stripe_bytes_max = sample.stripe_bytes_max.max(row.shape.data_bytes());
@@ -75,60 +76,62 @@ struct Filesystem {
     replaced_bytes: u64,
 }
 
-/// Plans the change to the `requested` geometry. Without one, plans the change to the recommended geometry, if that gains
-/// redundancy or capacity.
-pub async fn plan(service: &StatusService, requested: Option<Geometry>) -> Result<StandardPlan> {
+/// Plans the change to the `requested` scheme. Without one, plans the change to the recommended scheme, if that gains redundancy or
+/// capacity and tolerates as many drive failures.
+pub async fn plan(service: &StatusService, requested: Option<Scheme>) -> Result<Option<GeometryChange>> {
     // Do the linearizable read before asking for the drives' free space, so that a drive that was just added is included.
     let view = service.client.read().await?;
     let layout = Layout::read(&view)?;
     let space = of_standard(&layout, service.drive_space().await?);
-    let Some(geometry) = requested.or_else(|| recommend(&layout, &space)) else { return Ok(StandardPlan::default()) };
-    let mut change = estimate(service, &view, &layout, &space, geometry)?;
+    let Some(scheme) = requested.or_else(|| recommend(&layout, &space)) else { return Ok(None) };
+    let mut change = estimate(service, &view, &layout, &space, scheme)?;
+    let geometry = scheme.geometry;
     change.obstacle = change.obstacle.map(|it| format!("{it}, then run `cairn profile set-default {geometry}`."));
-    let is_better = change.to.survives > change.from.survives || change.to.usable_bytes > change.from.usable_bytes;
-    Ok(StandardPlan { change: (requested.is_some() || is_better).then_some(change) })
+    let GeometryChange { from, to, .. } = &change;
+    let gains_domain = scheme.domain > layout.scheme(ProfileId::STANDARD).domain;
+    let gains = to.survives > from.survives || to.usable_bytes > from.usable_bytes || gains_domain;
+    Ok((requested.is_some() || (gains && to.survives >= from.survives)).then_some(change))
 }
 
-/// Why STANDARD should not be changed to `geometry`, and the remedy. The text has no full stop at its end.
+/// Why STANDARD should not be changed to `scheme`, and the remedy. The text has no full stop at its end.
 pub fn obstacle(
     service: &StatusService,
     view: &View,
     mut space: BTreeMap<DriveId, DriveSpace>,
-    geometry: Geometry,
+    scheme: Scheme,
 ) -> Result<Option<String>> {
     let layout = service.topology.layout()?;
     let usable: BTreeSet<DriveId> = service.topology.usable(&layout).iter().collect();
     space.retain(|drive, _| usable.contains(drive));
-    Ok(estimate(service, view, &layout, &of_standard(&layout, space), geometry)?.obstacle)
+    Ok(estimate(service, view, &layout, &of_standard(&layout, space), scheme)?.obstacle)
 }
 
-fn of_standard(layout: &Layout, mut space: BTreeMap<DriveId, DriveSpace>) -> BTreeMap<DriveId, DriveSpace> {
+pub fn of_standard(layout: &Layout, mut space: BTreeMap<DriveId, DriveSpace>) -> BTreeMap<DriveId, DriveSpace> {
     space.retain(|drive, _| layout.lacks_drives(ProfileId::STANDARD) || layout.belongs(ProfileId::STANDARD, *drive));
     space
 }
 
-/// The default geometry for this many drives, unless STANDARD already has it or an operator has chosen otherwise.
-pub fn propose(standard: Option<&ProfileRow>, drives: usize) -> Option<Geometry> {
-    let default = Geometry::standard_for(drives);
-    // Keep a local reconstruction code that fits the drives: it is never a default, so an operator has chosen it.
-    let is_fitting_lrc = |geometry: Geometry| geometry.local_groups() > 0 && geometry.positions() <= drives;
-    let is_current = standard
-        .is_some_and(|row| row.drive_class.is_some() || row.geometry == default || is_fitting_lrc(row.geometry));
-    (!is_current).then_some(default)
-}
-
-/// The geometry that a new installation on these drives would get, unless it protects the data less in any way.
-fn recommend(layout: &Layout, space: &BTreeMap<DriveId, DriveSpace>) -> Option<Geometry> {
-    let from = layout.standard;
-    let to = Geometry::standard_for(space.len());
+/// The scheme that a new installation on these drives would get, if it is wider than STANDARD and protects the data no less.
+/// Otherwise one that survives a node, if STANDARD should and does not.
+pub fn recommend(layout: &Layout, space: &BTreeMap<DriveId, DriveSpace>) -> Option<Scheme> {
+    let shape = layout.shape(space.keys().copied());
+    let (current, default) = (layout.scheme(ProfileId::STANDARD), shape.default_scheme());
+    let (from, to) = (current.geometry, default.geometry);
     // Placement ignores shared disks, so a wider stripe may put more chunks on one disk. Recommend no change if drives share
     // disks, unless all are on one disk or there is no parity to lose.
     let filesystems = space.values().map(|it| it.filesystem).collect::<BTreeSet<_>>().len();
     let may_share = from.tolerance() > 0 && (2..space.len()).contains(&filesystems);
     // Do not recommend replacing a local reconstruction code: it is never a default, so an operator has chosen it.
     let has_outgrown = to.positions() > from.positions() && from.local_groups() == 0;
-    let is_safe = !may_share && layout.keeps_failure_domains(space.keys().copied().collect(), from, to);
-    (has_outgrown && improves(from, to) && is_safe).then_some(to)
+    let [before, after] = [current, default].map(|it| layout.survived(space.keys().copied(), it).unwrap_or_default());
+    let is_safe = !may_share && default.domain >= current.domain && after.is_at_least(before);
+    if has_outgrown && improves(from, to) && is_safe {
+        return Some(default);
+    }
+    if current.domain == FailureDomain::Drive && shape.nodes() >= survival::NODES_MIN {
+        return shape.surviving_a_node(from);
+    }
+    None
 }
 
 fn estimate(
@@ -136,10 +139,12 @@ fn estimate(
     view: &View,
     layout: &Layout,
     space: &BTreeMap<DriveId, DriveSpace>,
-    geometry: Geometry,
+    scheme: Scheme,
 ) -> Result<GeometryChange> {
-    let written = geometry.fit(space.len()).unwrap_or(geometry);
-    let sample = Sample::read(view, written)?;
+    let shape = layout.shape(space.keys().copied());
+    let written = shape.fit_or_lower(scheme).unwrap_or(scheme);
+    let is_too_wide = |geometry| written.domain > FailureDomain::Drive && !shape.holds(Scheme { geometry, ..written });
+    let sample = Sample::read(view, written.geometry, &is_too_wide)?;
     let mut filesystems = BTreeMap::<DriveId, Filesystem>::new();
     let mut data_bytes = 0;
     for (drive, own) in space {
@@ -171,30 +176,38 @@ fn estimate(
         full.extend((health.fullness() == Fullness::Full).then_some(drive));
     }
     let work = Reencoding {
-        to: written,
+        to: written.geometry,
         data_bytes,
         stripe_bytes_max: sample.stripe_bytes_max,
         has_parity: sample.has_parity,
     };
     let names = Names::read(view)?;
-    let obstacle = if written.positions() > space.len() {
-        Some(format!("Too few drives accept writes for {geometry}. Add one with {ADD_DRIVE}"))
+    let obstacle = if !shape.holds(written) {
+        Some(format!("Too few drives accept writes for {}. Add one with {ADD_DRIVE}", scheme.geometry))
     } else {
-        let can_write = written.fit(space.len() - full.len()).is_some();
+        let can_write = layout.shape(space.keys().copied().filter(|it| !full.contains(it))).fit(written).is_some();
         lack_of_space(layout.standard, &work, &outlooks, full.first().filter(|_| !can_write), &names)
     };
-    let effect = |geometry: Geometry, space: &BTreeMap<DriveId, DriveSpace>, used_bytes: u64| GeometryEffect {
-        geometry: geometry.to_string(),
-        drives: geometry.positions(),
-        survives: geometry.tolerance(),
-        usable_bytes: layout.capacity(ProfileId::STANDARD, geometry, space).usable_bytes.saturating_sub(used_bytes),
-    };
     Ok(GeometryChange {
-        from: effect(layout.standard, &collected, 0),
-        to: effect(geometry, &emptied, data_bytes),
+        from: effect(layout, layout.scheme(ProfileId::STANDARD), &collected, 0),
+        to: effect(layout, scheme, &emptied, data_bytes),
         data_bytes,
         obstacle,
     })
+}
+
+/// What STANDARD would provide with this scheme, once `used_bytes` of the `space` hold objects.
+fn effect(layout: &Layout, scheme: Scheme, space: &BTreeMap<DriveId, DriveSpace>, used_bytes: u64) -> GeometryEffect {
+    let Scheme { geometry, domain } = scheme;
+    let drive_class = layout.drive_class(ProfileId::STANDARD).map(str::to_owned);
+    let row = ProfileRow { drive_class, domain: Some(domain), ..ProfileRow::new("STANDARD", geometry) };
+    GeometryEffect {
+        geometry: geometry.to_string(),
+        drives: geometry.positions(),
+        survives: geometry.tolerance(),
+        survival: Some(survival::of(&layout.with_profile(ProfileId::STANDARD, row), ProfileId::STANDARD)),
+        usable_bytes: layout.capacity(ProfileId::STANDARD, scheme, space).usable_bytes.saturating_sub(used_bytes),
+    }
 }
 
 /// Why the drives have no room for `work`. `blocking` is a full drive without which too few would accept the new stripes.

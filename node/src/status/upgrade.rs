@@ -1,7 +1,12 @@
 //! The release of each node, and the state machine version in use.
 
+use std::collections::BTreeMap;
+
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::upgrade::{NodeRelease, UpgradeStatus};
+use cairn_admin_api::format::bytes;
+use cairn_core::{DriveId, FailureDomain, Scheme};
+use cairn_placement::{DriveSpace, Layout};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::standby::{Pairing, Site};
 use cairn_state_machine::{Row, RowSource};
@@ -37,4 +42,29 @@ pub fn describe(
         );
     }
     Ok(status)
+}
+
+/// Warns of each profile whose failure domain, which the finalization stores, leaves less room than release 0.4.0 had.
+pub fn warn_of_refused_writes(status: &mut UpgradeStatus, layout: &Layout, space: &BTreeMap<DriveId, DriveSpace>) {
+    if status.target.is_none() {
+        return;
+    }
+    for (id, row) in layout.profiles().filter(|(_, row)| row.domain.is_none()) {
+        let scheme @ Scheme { geometry, domain } = layout.scheme(id);
+        if domain == FailureDomain::Drive {
+            continue;
+        }
+        let room = |scheme| layout.capacity(id, scheme, space).usable_bytes;
+        let (before, after) = (room(Scheme { geometry, domain: FailureDomain::Drive }), room(scheme));
+        // The estimates have an error of a few percent.
+        if after < before - before / 20 {
+            status.warnings.push(format!(
+                "{} has room for {} instead of {}, because it now refuses data that would not survive the loss of a {domain}. To \
+                 accept such data again, change the profile with --survives drive after the finalization",
+                row.class,
+                bytes(after),
+                bytes(before)
+            ));
+        }
+    }
 }

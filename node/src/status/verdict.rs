@@ -1,6 +1,7 @@
 //! Decides whether the data is safe. [`assess`] is pure, and is the only code that does so (docs/adr/0103-one-verdict.md).
 
 mod backup;
+mod domains;
 mod links;
 mod metadata;
 mod standalone;
@@ -19,7 +20,7 @@ use cairn_admin_api::api::verdict::{FindingKind, Lapse, SafetyFinding, SafetyLev
 use cairn_admin_api::format::advice::ADD_DRIVE;
 use cairn_admin_api::format::{advice, counted, counted_phrase, safety};
 use cairn_core::fault::FaultKind;
-use cairn_core::{DriveId, Geometry};
+use cairn_core::{ClusterShape, DriveId, Geometry, Scheme};
 use cairn_metadata::NoWriteQuorum;
 use cairn_repair::margins::{Margin, Margins};
 use cairn_state_machine::rows::profile::ProfileId;
@@ -39,8 +40,7 @@ pub(super) struct Observations<'a> {
     pub status: &'a ClusterStatus,
     /// How many further failures the stripes survive, given those in `status`. `None` if they have not been counted yet.
     pub margins: Option<Margins>,
-    /// The storage class and the geometry of each profile.
-    pub profiles: BTreeMap<ProfileId, (String, Geometry)>,
+    pub profiles: BTreeMap<ProfileId, ProfileFacts>,
     /// The buckets whose data is being moved to another profile.
     pub profile_changes: Vec<(String, ProfileId)>,
     /// The report of each node that responds, by node id.
@@ -71,6 +71,13 @@ pub(super) struct Observations<'a> {
     pub broken_links: Vec<[String; 2]>,
     pub names: Names,
     pub lapses: Vec<Lapse>,
+}
+
+pub(super) struct ProfileFacts {
+    pub class: String,
+    pub scheme: Scheme,
+    /// The drives that it would use if nothing had failed.
+    pub shape: ClusterShape,
 }
 
 #[derive(Default)]
@@ -136,6 +143,7 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     check_scan(seen, &mut findings);
     check_drives(seen, &mut findings);
     check_profiles(seen, &mut findings);
+    domains::check_data(seen, &mut findings);
     check_disks(seen, &mut findings);
     check_mounts(seen, &mut findings);
     metadata::check(seen, &mut findings);
@@ -146,10 +154,10 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     {
         findings.0.push(finding);
     }
-    let level = findings.level();
-    if level.is_healthy() {
-        check_spread(seen, &mut findings);
+    if findings.level().is_healthy() {
+        domains::check_profiles(seen, metadata, &mut findings);
     }
+    let level = findings.level();
     let Findings(mut findings) = findings;
     findings.sort_by_key(|finding| Reverse((finding.level, finding.kind == FindingKind::NoVolume)));
     // Replace ids with names, except in the reason for being read-only, because `--without` needs the ids.
@@ -170,7 +178,7 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
 
 impl Observations<'_> {
     fn tolerance(&self, profile: ProfileId) -> i32 {
-        self.profiles.get(&profile).map_or(0, |(_, geometry)| geometry.tolerance() as i32)
+        self.profiles.get(&profile).map_or(0, |it| it.scheme.geometry.tolerance() as i32)
     }
 
     fn stripes(&self) -> impl Iterator<Item = (ProfileId, Geometry, Margin)> {
@@ -406,7 +414,7 @@ fn shortfall(margin: i32) -> SafetyLevel {
 
 /// Advice on getting weaker stripes re-encoded as `wanted`, given that `usable` drives accept writes.
 fn reencoding_remedy(status: &ClusterStatus, wanted: Geometry, usable: usize) -> String {
-    if wanted.fit(usable).is_none() {
+    if usable <= wanted.tolerance() {
         let step = match status.drives.iter().any(is_unavailable) {
             true => "the data is re-encoded as soon as the failed ones are back or replaced",
             false => &format!("run {ADD_DRIVE}"),
@@ -420,14 +428,16 @@ fn reencoding_remedy(status: &ClusterStatus, wanted: Geometry, usable: usize) ->
     }
 }
 
-fn usable_drives(status: &ClusterStatus) -> usize {
-    status.drives.iter().filter(|it| it.state == DriveState::Active && it.problem.is_none()).count()
+fn is_usable(drive: &Drive) -> bool {
+    drive.state == DriveState::Active && drive.problem.is_none()
 }
 
-/// The geometry to recommend for a profile without parity, if there are enough drives.
-pub(super) fn first_parity(status: &ClusterStatus) -> Option<Geometry> {
-    let usable = usable_drives(status);
-    (usable >= 2).then(|| Geometry::standard_for(usable))
+/// The scheme to recommend for a profile without parity, if there are enough drives.
+pub(super) fn first_parity(status: &ClusterStatus) -> Option<Scheme> {
+    let usable_on =
+        |node: &Node| status.drives.iter().filter(|drive| drive.node == node.id && is_usable(drive)).count();
+    let default = ClusterShape::new(status.nodes.iter().map(|node| (&node.zone, usable_on(node)))).default_scheme();
+    (default.geometry.tolerance() > 0).then_some(default)
 }
 
 /// Stripes that survive fewer failures than their geometry provides for.
@@ -439,15 +449,15 @@ fn incomplete_stripes(seen: &Observations<'_>) -> Option<SafetyFinding> {
 }
 
 fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
-    let usable = usable_drives(seen.status);
+    let usable = seen.status.drives.iter().filter(|drive| is_usable(drive)).count();
     let remedy = |wanted: Geometry| reencoding_remedy(seen.status, wanted, usable);
     let in_use = seen.profiles_in_use();
     let only_lost_remain = seen.status.data.stripes_lost > 0 && seen.status.data.stripes_to_reencode == 0;
-    for (id, (class, wanted)) in &seen.profiles {
+    for (id, ProfileFacts { class, scheme: Scheme { geometry: wanted, .. }, .. }) in &seen.profiles {
         let weaker = || seen.stripes().filter(|(_, geometry, _)| geometry.tolerance() < wanted.tolerance());
         for (_, geometry, margin) in weaker().filter(|(profile, ..)| profile == id) {
             let message = format!("{class} is {wanted}, but some of its data is still stored as {geometry}");
-            if margin.drives < 0 || only_lost_remain || (seen.plain_copies.is_some() && wanted.fit(usable).is_none()) {
+            if margin.drives < 0 || only_lost_remain || (seen.plain_copies.is_some() && usable <= wanted.tolerance()) {
                 // Give no remedy here, because another finding, about unreadable data or the redundancy of new data, already
                 // gives it.
                 findings.add_effect(FindingKind::BelowProfile, shortfall(margin.drives), message);
@@ -464,7 +474,8 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
         }
         if wanted.tolerance() == 0 && in_use.contains(id) {
             let message = format!("{class} is {wanted}, which has no redundancy: a drive failure loses data");
-            let remedy = match (*id == ProfileId::STANDARD, first_parity(seen.status), &seen.parity_obstacle) {
+            let better = first_parity(seen.status).map(|scheme| scheme.geometry);
+            let remedy = match (*id == ProfileId::STANDARD, better, &seen.parity_obstacle) {
                 (true, None, _) => format!("Run {ADD_DRIVE}, which offers to mirror the data."),
                 (true, Some(_), Some(obstacle)) => format!("{obstacle}."),
                 (true, Some(better), None) => format!("Run `cairn profile set-default {better}`."),
@@ -473,41 +484,6 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
             };
             findings.add_with_remedy(FindingKind::NoParity, Unprotected, message, remedy);
         }
-    }
-}
-
-/// Reports data that is spread over too few nodes or zones. That happens if a node or zone was down, full or not yet added when
-/// the data was written.
-fn check_spread(seen: &Observations<'_>, findings: &mut Findings) {
-    let status = seen.status;
-    let could_survive = |profile: ProfileId, geometry: Geometry, domain: fn(&Node) -> &String| {
-        let class = seen.profiles.get(&profile).and_then(|(name, _)| status.classes.get(name)?.drive_class.as_ref());
-        let drives = || {
-            status
-                .drives
-                .iter()
-                .filter(|it| it.state == DriveState::Active && (class.is_none() || it.class.as_ref() == class))
-        };
-        let mut by_domain = BTreeMap::<&String, usize>::new();
-        for node in &status.nodes {
-            *by_domain.entry(domain(node)).or_default() += drives().filter(|it| it.node == node.id).count();
-        }
-        by_domain.into_values().map(|count| count.min(geometry.tolerance())).sum::<usize>() >= geometry.positions()
-    };
-    let too_few = seen.stripes().find_map(|(profile, geometry, margin)| {
-        if margin.nodes == Some(0) && could_survive(profile, geometry, |node| &node.id) {
-            return Some("on too few nodes");
-        }
-        (margin.zones == Some(0) && could_survive(profile, geometry, |node| &node.zone)).then_some("in too few zones")
-    });
-    if let Some(too_few) = too_few {
-        let message = format!("some data is {too_few} to survive the loss of one");
-        findings.add_with_remedy(
-            FindingKind::TooFewNodes,
-            Safe,
-            message,
-            "When every node has free space, run `cairn rebalance apply`.",
-        );
     }
 }
 

@@ -89,7 +89,7 @@ async fn poll_can_stop(check: &impl AsyncFn() -> Result<CanStop, ClientError>, w
             Ok(result) if result.safe || !wait => return Ok(result),
             Ok(result) => {
                 last_response = Instant::now();
-                progress.message(&format!("waiting: {}", result.reasons.join("; ")));
+                progress.message(&format!("waiting: {}. {}", result.reasons.join("; "), result.next.join(" ")));
             }
             Err(error) if wait && is_transient(&error) && last_response.elapsed() < UNAVAILABLE_TIMEOUT => {
                 progress.message(&format!("waiting for the cluster to respond: {error}"));
@@ -112,6 +112,9 @@ fn render_can_stop(result: &CanStop) -> String {
         false => format!("NO: node {} is needed", result.name),
     });
     text.list(&result.reasons);
+    for step in &result.next {
+        text.line(step);
+    }
     text.into()
 }
 

@@ -39,9 +39,9 @@ pub struct Offer {
     profile_changed: bool,
 }
 
-/// The effect of changing STANDARD to `geometry` or, with `None`, to a better geometry that the drives allow, if there is one.
-pub async fn plan(client: &Client, geometry: Option<String>) -> anyhow::Result<Option<GeometryChange>> {
-    Ok(client.call(endpoints::PLAN_STANDARD, &StandardPlanRequest { geometry }).await?.change)
+/// The effect of changing STANDARD to a better geometry that the drives allow, if there is one.
+pub async fn plan(client: &Client) -> anyhow::Result<Option<GeometryChange>> {
+    Ok(client.call(endpoints::PLAN_STANDARD, &StandardPlanRequest::default()).await?.change)
 }
 
 pub fn print_before_confirmation(change: &GeometryChange) {
@@ -62,7 +62,7 @@ fn render(change: &GeometryChange) -> String {
             when,
             &effect.geometry,
             &counted(effect.drives, "drive"),
-            &safety::tolerance(effect.survives),
+            &safety::profile_tolerance(effect.survives, effect.survival.as_ref()),
             &bytes(effect.usable_bytes),
         ]);
     }
@@ -82,7 +82,7 @@ pub async fn offer(client: &Client, args: &OfferArgs, json: bool) -> anyhow::Res
             output::println(with_connection(text));
         }
     };
-    let change = match plan(client, None).await.context("cannot check for a better profile") {
+    let change = match plan(client).await.context("cannot check for a better profile") {
         Ok(Some(change)) => change,
         Ok(None) => {
             print("No better profile is recommended. `cairn rebalance plan` shows whether existing data should move.");

@@ -17,6 +17,9 @@ pub struct DrainRequest {
     /// Cancel the drain and use the drives again.
     #[serde(default)]
     pub undo: bool,
+    /// Confirms that a profile may no longer survive the loss of a node or a zone afterwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_lower_redundancy: bool,
 }
 
 /// The effect of a drain.
@@ -42,4 +45,7 @@ pub struct DrainPlan {
     pub survives_nodes_now: usize,
     /// How many nodes can fail afterwards.
     pub survives_nodes_after: usize,
+    /// What each profile survives before and after.
+    #[serde(default)]
+    pub profiles: Vec<super::profile::SurvivalChange>,
 }

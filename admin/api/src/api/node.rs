@@ -136,6 +136,9 @@ pub struct CanStop {
     pub safe: bool,
     /// Why it is not safe; empty if it is.
     pub reasons: Vec<String>,
+    /// What ends those reasons, and about when, as whole sentences.
+    #[serde(default)]
+    pub next: Vec<String>,
 }
 
 /// Selects the node to remove.
@@ -147,6 +150,12 @@ pub struct RemoveNodeRequest {
     /// Declare its drives lost now, without waiting for the grace period.
     #[serde(default)]
     pub gone: bool,
+    /// Confirms that a profile may no longer survive the loss of a node or a zone afterwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_lower_redundancy: bool,
+    /// Only report what the removal would do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub plan_only: bool,
 }
 
 /// The progress of a node's removal.
@@ -160,6 +169,9 @@ pub struct NodeRemoval {
     pub removed: bool,
     /// Chunks of its drives that must still be rebuilt elsewhere.
     pub chunks_left: u64,
+    /// What each profile survives before and after.
+    #[serde(default)]
+    pub profiles: Vec<super::profile::SurvivalChange>,
 }
 
 /// Assigns a node to a zone.

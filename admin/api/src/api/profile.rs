@@ -1,5 +1,6 @@
 //! Storage profiles: the geometry and drives of each storage class, and the default class of each bucket.
 
+use cairn_core::FailureDomain;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +11,7 @@ pub struct Profiles {
     pub profiles: Vec<Profile>,
     /// The buckets that have been assigned a default storage class.
     pub buckets: Vec<BucketProfile>,
-    /// The recommended STANDARD geometry for the current number of drives, if it differs from the current one.
+    /// The recommended STANDARD geometry for the current drives, if it is better than the current profile.
     pub proposed: Option<String>,
     /// The storage classes whose data is only at the location of the external backup.
     pub remote_classes: Vec<String>,
@@ -41,6 +42,44 @@ pub struct Profile {
     pub usage: ClassUsage,
 }
 
+/// What a new stripe of a profile survives if nothing has failed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Survival {
+    /// The geometry of the stripe. It is narrower than the profile's if the drives, nodes or zones are too few.
+    pub geometry: String,
+    /// The failure domain of the profile: `drive`, `node` or `zone`.
+    #[schemars(with = "String")]
+    pub domain: FailureDomain,
+    /// How many drives can fail.
+    pub drives: usize,
+    /// How many nodes can fail; null if there is only one.
+    pub nodes: Option<usize>,
+    /// How many zones can fail; null if there is only one.
+    pub zones: Option<usize>,
+}
+
+/// What a profile survives before and after a change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SurvivalChange {
+    /// The storage class.
+    pub class: String,
+    /// Null for a new profile.
+    pub before: Option<Survival>,
+    /// What it survives once the change is complete.
+    pub after: Survival,
+}
+
+impl SurvivalChange {
+    /// The failure domain that the profile survives only before the change, if any.
+    pub fn lost_domain(&self) -> Option<FailureDomain> {
+        self.before.as_ref().map(|before| before.domain).filter(|&before| before > self.after.domain)
+    }
+
+    pub fn lowers_any(changes: &[Self]) -> bool {
+        changes.iter().any(|change| change.lost_domain().is_some())
+    }
+}
+
 /// The drives and the data of a storage class.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClassUsage {
@@ -57,10 +96,16 @@ pub struct ClassUsage {
     pub free_bytes: u64,
     /// An estimate of how many more bytes of objects fit, if no other class takes the space.
     pub usable_bytes: Option<u64>,
-    /// The free space that remains after `usable_bytes` are written, because it is on too few drives for a stripe.
+    /// The free space that remains after `usable_bytes` are written, because it is on too few drives, nodes or zones for a stripe.
     pub stranded_bytes: Option<u64>,
     /// Whether too few of those drives have space for a new stripe.
     pub full: bool,
+    /// Whether a new stripe fits on those of its drives that are not nearly full.
+    #[serde(default)]
+    pub has_room: bool,
+    /// What its new stripes survive.
+    #[serde(default)]
+    pub survival: Option<Survival>,
 }
 
 /// The default storage class of a bucket.
@@ -85,6 +130,11 @@ pub struct PutProfileRequest {
     /// Confines the profile to the drives of this class; empty for all drives. If omitted, the current setting stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drive_class: Option<String>,
+    /// The failure domain to survive: `drive`, `node` or `zone`. By default, the largest that the geometry survives at its full
+    /// width.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub domain: Option<FailureDomain>,
     /// Confirms a change that tolerates fewer failures.
     #[serde(default)]
     pub allow_lower_redundancy: bool,
@@ -142,24 +192,41 @@ pub struct ProfilePlan {
     pub lowers_redundancy: bool,
     /// Whether objects then survive fewer failures of nodes or zones than with the current class.
     pub loses_failure_domains: bool,
+    /// What the bucket's objects survive before and after.
+    #[serde(default)]
+    pub survival: Option<SurvivalChange>,
     /// The estimated duration on an idle cluster.
     pub seconds: u64,
     /// Why the change is not possible.
     pub refused: Option<String>,
 }
 
-/// Selects a geometry for STANDARD.
+/// Selects a geometry for STANDARD, or for another profile.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StandardPlanRequest {
     /// The geometry; by default, a better one that the drives allow.
     pub geometry: Option<String>,
+    /// The storage class; by default STANDARD.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
+    /// A new drive class; empty for all drives.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drive_class: Option<String>,
+    /// The failure domain to survive: `drive`, `node` or `zone`. By default, the largest that the geometry survives at its full
+    /// width.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub domain: Option<FailureDomain>,
 }
 
 /// The plan for a new geometry of STANDARD.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StandardPlan {
-    /// Null if no geometry was requested, and the drives allow no better one.
+    /// Null if no geometry was requested and the drives allow no better one, or if another class or a drive class was named.
     pub change: Option<GeometryChange>,
+    /// What the profile survives before and after; null if no geometry was requested.
+    #[serde(default)]
+    pub survival: Option<SurvivalChange>,
 }
 
 /// The estimated effect and cost of a new geometry.
@@ -184,6 +251,9 @@ pub struct GeometryEffect {
     pub drives: usize,
     /// How many of them can fail without data loss.
     pub survives: usize,
+    /// What its stripes survive, including nodes and zones.
+    #[serde(default)]
+    pub survival: Option<Survival>,
     /// How many more bytes of objects fit, after garbage collection.
     pub usable_bytes: u64,
 }

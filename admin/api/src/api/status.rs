@@ -108,6 +108,9 @@ pub struct DataRedundancy {
     pub stripes_narrow: u64,
     /// Stripes with a chunk outside the drive class of their profile.
     pub stripes_misplaced: u64,
+    /// Complete stripes that do not survive the failure domain of their profile.
+    #[serde(default)]
+    pub exposed: ExposedData,
     /// Stripes that will be re-encoded, now or once the set of drives is stable.
     pub stripes_to_reencode: u64,
     /// Stripes that cannot be repaired until a drive or free space is added.
@@ -118,6 +121,20 @@ pub struct DataRedundancy {
     pub chunks_unreachable: u64,
     /// The log index of the scan; null until the first scan has finished.
     pub as_of_index: Option<u64>,
+}
+
+/// The complete stripes that do not survive the loss of a node or a zone although their profile should, and what keeps repair
+/// from spreading them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ExposedData {
+    /// Their number.
+    pub stripes: u64,
+    /// The size of the chunks for which no other node or zone has room.
+    pub bytes_without_room: u64,
+    /// The storage classes whose stripes must be narrowed, which waits for a command after an upgrade.
+    pub classes_needing_consent: Vec<String>,
+    /// The storage classes with stripes for whose parity the nodes or zones are too few.
+    pub classes_lacking_domains: Vec<String>,
 }
 
 /// The redundancy of the metadata. The fields about log drives describe the reporting node.

@@ -70,7 +70,7 @@ pub struct Lapse {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SafetyLevel {
-    /// Data and metadata survive as many drive failures as the profiles provide for, and the failure of any one disk.
+    /// Data and metadata survive the drives, and the node or zone, that the profiles provide for, and the failure of any one disk.
     Safe,
     /// Nothing has failed, but the installation is not set up to survive the failures that `safe` requires.
     Unprotected,
@@ -156,8 +156,12 @@ pub enum FindingKind {
     NoVolume,
     /// A filesystem cannot support one of Cairn's guarantees.
     WeakFilesystem,
-    /// Stripes would survive the loss of a node or a zone if they were rebalanced.
+    /// Complete stripes do not survive the loss of a node or a zone, although their profile says so.
     TooFewNodes,
+    /// A profile survives only drives, although the cluster could survive a node.
+    NoNodeSurvived,
+    /// Too few drives remain for a new stripe while one node or zone is down.
+    WritesNeedEveryNode,
     /// The metadata survives fewer drive failures than the data, although nothing has failed.
     WeakMetadata,
     /// A node has not reported everything that a verdict needs.

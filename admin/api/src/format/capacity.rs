@@ -1,5 +1,8 @@
 //! Describes what is stored and how much more fits, for `cairn status` and the console.
 
+use cairn_core::FailureDomain;
+
+use crate::api::node::Node;
 use crate::api::status::{ClusterStatus, Usage};
 use crate::format::{bytes, counted};
 
@@ -15,6 +18,20 @@ pub fn stranded_bytes(status: &ClusterStatus) -> Option<u64> {
     // A failed drive can strand space on the others. Do not report that, because the remedy is to restore the drive.
     let is_complete = status.drives.iter().all(|drive| !drive.has_failed());
     standard.stranded_bytes.filter(|stranded| is_complete && *stranded > standard.free_bytes / 20)
+}
+
+/// Where the stranded space of a cluster is, and what would use it, to follow `is stranded`. `None` for a profile for drives.
+pub fn stranded_advice(status: &ClusterStatus) -> Option<String> {
+    let domain = status.classes.get("STANDARD")?.survival.as_ref()?.domain;
+    let name_of = |node: &Node| if domain == FailureDomain::Zone { node.zone.clone() } else { node.name().to_owned() };
+    let mut free = std::collections::BTreeMap::<String, u64>::new();
+    for node in status.nodes.iter().filter(|_| domain > FailureDomain::Drive) {
+        let drives = status.drives.iter().filter(|drive| drive.node == node.id);
+        let total = free.entry(name_of(node)).or_default();
+        *total = drives.filter_map(|drive| drive.available_bytes).fold(*total, u64::saturating_add);
+    }
+    let (largest, _) = free.into_iter().max_by_key(|(_, bytes)| *bytes)?;
+    Some(format!("until the {domain}s other than {largest} get more drives"))
 }
 
 /// The size of everything that is stored, and the number of objects and buckets.

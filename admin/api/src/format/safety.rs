@@ -1,8 +1,9 @@
 //! Puts the verdict into words.
 
-use cairn_core::Geometry;
+use cairn_core::{FailureDomain, Geometry};
 
 use crate::api::problem::{Problem, ProblemKind};
+use crate::api::profile::{Survival, SurvivalChange};
 use crate::api::status::ClusterStatus;
 use crate::api::verdict::{FindingKind, SafetyLevel, Verdict};
 use crate::format::counted;
@@ -77,6 +78,7 @@ fn limitation(verdict: &Verdict) -> &'static str {
         Some(FindingKind::NoVolume) => "NOT ON A VOLUME: data or keys will be lost with the container",
         Some(FindingKind::NoParity) => "without redundancy: the data has no parity",
         Some(FindingKind::SharedDisk) => "not protected against a disk failure",
+        Some(FindingKind::NoNodeSurvived) => "not protected against the loss of a node",
         Some(FindingKind::WeakMetadata) => "the metadata has less redundancy than the data",
         Some(FindingKind::NotCopied) => "some objects have not been copied from their source yet",
         Some(FindingKind::RemoteData) => "remote data has only one copy",
@@ -102,7 +104,13 @@ pub fn label(level: SafetyLevel) -> &'static str {
 pub fn sentence(status: &ClusterStatus) -> String {
     let verdict = status.verdict();
     let subject = if status.stored.versions == 0 { "Your data will be safe" } else { "Your data is safe" };
+    let nodes = nodes_survived(status);
     let sentence = match (verdict.level, verdict.data.drives.min(verdict.metadata.drives)) {
+        (SafetyLevel::Safe, Some(drives)) if nodes > 0 => &format!(
+            "{subject}: any {}, or {}, can fail without loss",
+            counted(nodes, "node"),
+            counted(drives, "drive")
+        ),
         (SafetyLevel::Safe, Some(drives @ 2..)) => &format!("{subject}: any {drives} drives can fail without loss"),
         (SafetyLevel::Safe, _) => &format!("{subject}: any one drive can fail without loss"),
         (SafetyLevel::Unprotected, _) => &format!("Healthy, but {}", limitation(&verdict)),
@@ -128,6 +136,65 @@ pub fn sentence(status: &ClusterStatus) -> String {
     } else {
         format!("{sentence}; {}", titles(&problems))
     }
+}
+
+/// How many nodes both the data and the metadata survive. Until there is data, the STANDARD profile stands for it.
+fn nodes_survived(status: &ClusterStatus) -> usize {
+    let verdict = status.verdict();
+    let of_standard = || status.classes.get("STANDARD")?.survival.as_ref()?.nodes;
+    let data = verdict.data.nodes.map(usize::from).or_else(of_standard).unwrap_or(0);
+    data.min(verdict.metadata.nodes.unwrap_or(0).into())
+}
+
+/// The failures that are survived, largest unit first, as in `any 1 node, or 4 drives`. `None` unless a node is survived.
+pub fn machines_first(drives: usize, nodes: Option<usize>, zones: Option<usize>) -> Option<String> {
+    let (drives, nodes) = (counted(drives, "drive"), counted(nodes.filter(|&nodes| nodes > 0)?, "node"));
+    Some(match zones {
+        None => format!("any {nodes}, or {drives}"),
+        Some(0) => format!("any {nodes}, or {drives}, but not of a zone"),
+        Some(zones) => format!("any {}, {nodes}, or {drives}", counted(zones, "zone")),
+    })
+}
+
+/// What a profile may lose, for a table. `drives` is used if the server has sent no `survival`.
+pub fn profile_tolerance(drives: usize, survival: Option<&Survival>) -> String {
+    let Some(Survival { drives, nodes, zones, .. }) = survival.cloned() else { return tolerance(drives) };
+    match machines_first(drives, nodes, zones) {
+        Some(text) => text,
+        None if nodes.is_some() && drives > 0 => format!("{}, but not of a node", counted(drives, "drive")),
+        None => tolerance(drives),
+    }
+}
+
+/// What a profile may lose, as the rest of a sentence.
+fn profile_survival(survival: &Survival) -> String {
+    match survival.drives {
+        0 => margin(0),
+        drives => format!("survives the loss of {}", profile_tolerance(drives, Some(survival))),
+    }
+}
+
+/// The lines of a plan that say what a profile survives before and after. Empty on a standalone server.
+pub fn change_lines(change: &SurvivalChange) -> Vec<String> {
+    let SurvivalChange { class, before, after } = change;
+    if after.nodes.is_none() {
+        return Vec::new();
+    }
+    let mut lines = Vec::new();
+    let describe = |it: &Survival| format!("{class} is written as {}, and {}", it.geometry, profile_survival(it));
+    match before {
+        Some(before) if before == after => lines.push(format!("now and afterwards, {}", describe(after))),
+        Some(before) => {
+            lines.push(format!("now, {}", describe(before)));
+            lines.push(format!("afterwards, {}", describe(after)));
+        }
+        None => lines.push(describe(after)),
+    }
+    if let Some(domain) = change.lost_domain() {
+        let unit = if after.domain == FailureDomain::Drive { FailureDomain::Node } else { domain };
+        lines.push(format!("{class} WILL NO LONGER BE PROTECTED against the loss of a {unit}"));
+    }
+    lines
 }
 
 /// How many more drive failures something survives, as the rest of a sentence.

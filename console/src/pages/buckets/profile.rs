@@ -60,6 +60,13 @@ pub async fn plan(cx: &Context<'_>) -> Result<Reply> {
             dt { "Free space" } dd { (bytes(plan.free_bytes)) }
             dt { "Duration" } dd { "About " (duration::elapsed(plan.seconds)) " on idle drives" }
             dt { "Afterwards" } dd { "An object " (safety::survival(plan.survives)) }
+            @if let Some(change) = plan.survival.as_ref().filter(|change| change.after.nodes.is_some()) {
+                dt { "Survives the loss of" }
+                dd {
+                    @if let Some(before) = &change.before { (safety::profile_tolerance(before.drives, Some(before))) " now; " }
+                    (safety::profile_tolerance(plan.survives, Some(&change.after))) " afterwards"
+                }
+            }
         }
         p { "The bucket stays available. The old data is reclaimed afterwards." }
         @if plan.loses_failure_domains { (ui::notice(Tone::Warning, "This profile survives fewer failures of nodes or zones than the current one.")) }

@@ -2,7 +2,7 @@
 
 use cairn_admin_api::api::drive::SetDriveClassRequest;
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::{bytes, tiers};
+use cairn_admin_api::format::{bytes, safety, tiers};
 use cairn_admin_api::{Empty, endpoints};
 use maud::{Markup, html};
 
@@ -24,6 +24,7 @@ pub fn card(status: &ClusterStatus) -> Markup {
             tr {
                 td { (text(class)) }
                 td { (text(&tiers::drives(usage))) }
+                td { @if let Some(it) = &usage.survival { (safety::profile_tolerance(it.drives, Some(it))) } @else { "Unknown" } }
                 td.number { (size(usage.stored_bytes)) }
                 td.number { (size(usage.usable_bytes)) }
                 td.number { (size(usage.stranded_bytes)) }
@@ -32,7 +33,7 @@ pub fn card(status: &ClusterStatus) -> Markup {
     };
     let body = html! {
         @for problem in tiers::problems(status) { (ui::notice(Tone::Warning, ui::message(&problem.to_string()))) }
-        (ui::table("Storage classes", &["Class", "Drives", "Stored, with parity|number", "Usable|number", "Stranded|number"], rows))
+        (ui::table("Storage classes", &["Class", "Drives", "Survives the loss of", "Stored, with parity|number", "Usable|number", "Stranded|number"], rows))
     };
     ui::card("Storage classes", html! {}, body)
 }

@@ -3,7 +3,7 @@
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::{AddDriveRequest, Drive, DriveState};
 use cairn_admin_api::api::node::{Node, RemoveNodeRequest};
-use cairn_admin_api::api::profile::{GeometryChange, PutProfileRequest, StandardPlanRequest};
+use cairn_admin_api::api::profile::{GeometryChange, PutProfileRequest, StandardPlanRequest, SurvivalChange};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::format::advice::drive_argument;
 use cairn_admin_api::format::{bytes, counted, duration, safety};
@@ -21,20 +21,26 @@ use crate::ui::{self, Command, Field, Form, Tone, text};
 use crate::url::url;
 
 fn drain_request(cx: &Context<'_>) -> Result<DrainRequest> {
-    Ok(DrainRequest { name: cx.required("id")?.to_owned(), node: cx.flag("node"), undo: cx.flag("undo") })
+    Ok(DrainRequest {
+        name: cx.required("id")?.to_owned(),
+        node: cx.flag("node"),
+        undo: cx.flag("undo"),
+        allow_lower_redundancy: cx.flag("lower"),
+    })
 }
 
 pub async fn plan_drain(cx: &Context<'_>) -> Result<Reply> {
     let request = drain_request(cx)?;
-    let DrainRequest { name, node, undo } = &request;
+    let DrainRequest { name, node, undo, .. } = &request;
     let command = Command::new(if *node { "cairn node drain" } else { "cairn drive drain" }).arg(name);
-    let action = url!("drain", id = name, node = node, undo = undo);
+    let plan = cx.admin(endpoints::PLAN_DRAIN, &request).await;
+    let lower = plan.as_ref().is_ok_and(|plan| SurvivalChange::lowers_any(&plan.profiles));
+    let action = url!("drain", id = name, node = node, undo = undo, lower = lower);
     let (title, form) = match (undo, node) {
         (true, _) => ("Cancel the drain", Form::new(action, "Use the drives again", command.words("--undo"))),
         (false, true) => ("Drain the node", Form::new(action, "Start the drain", command)),
         (false, false) => ("Drain the drive", Form::new(action, "Start the drain", command)),
     };
-    let plan = cx.admin(endpoints::PLAN_DRAIN, &request).await;
     plan_dialog(title, plan.map(|plan| form.fields(drain_plan(&plan))))
 }
 
@@ -42,7 +48,6 @@ fn drain_plan(plan: &DrainPlan) -> Markup {
     let mut names: Vec<_> = plan.drives.values().map(String::as_str).collect();
     names.sort_unstable_by_key(|name| (name.len(), *name));
     let data = format!("{} in {}", bytes(plan.bytes), counted(plan.chunks, "chunk"));
-    let (now, after) = (plan.survives_nodes_now, plan.survives_nodes_after);
     html! {
         p {
             @if plan.undo { "The drives receive new data again. Data that has already moved does not move back." }
@@ -61,11 +66,17 @@ fn drain_plan(plan: &DrainPlan) -> Markup {
                 dd { "The data " (safety::survival(plan.survives_drives)) " during and after the drain" }
             }
         }
-        @if !plan.undo && now > 0 {
-            (ui::notice(if after < now { Tone::Warning } else { Tone::Good }, html! {
-                "The data survives the loss of " (counted(now, "node")) " now, and of " (safety::losses(after, "node")) " afterwards."
-            }))
-        }
+        (survival(&plan.profiles))
+    }
+}
+
+/// What the profiles of a cluster survive before and after a change.
+fn survival(profiles: &[SurvivalChange]) -> Markup {
+    let lines: Vec<String> = profiles.iter().flat_map(safety::change_lines).collect();
+    let loses_nodes = |change: &SurvivalChange| change.before.as_ref().is_some_and(|it| it.nodes > change.after.nodes);
+    let is_worse = SurvivalChange::lowers_any(profiles) || profiles.iter().any(loses_nodes);
+    html! {
+        @if !lines.is_empty() { (ui::notice(if is_worse { Tone::Warning } else { Tone::Good }, list(&lines))) }
     }
 }
 
@@ -165,7 +176,7 @@ fn geometry_offer(change: &GeometryChange) -> Markup {
         @for (when, effect) in [("Now", &change.from), ("Afterwards", &change.to)] {
             tr {
                 td { (when) ": " (text(&effect.geometry)) }
-                td { (safety::tolerance(effect.survives)) }
+                td { (safety::profile_tolerance(effect.survives, effect.survival.as_ref())) }
                 td.number { (bytes(effect.usable_bytes)) }
             }
         }
@@ -202,7 +213,13 @@ pub async fn plan_removal(cx: &Context<'_>) -> Result<Reply> {
     let (chunks, size) = drives.iter().fold((0, 0), |sum, drive| (sum.0 + drive.chunks, sum.1 + drive.bytes));
     let command = Command::new("cairn node rm").arg(&node.id);
     let command = if in_use > 0 { command.words("--gone") } else { command };
-    let form = Form::new(url!("node-remove", id = node.id, gone = in_use > 0), "Remove the node", command);
+    let request = RemoveNodeRequest { node: node.id.clone(), plan_only: true, ..RemoveNodeRequest::default() };
+    let profiles = match cx.admin(endpoints::REMOVE_NODE, &request).await {
+        Ok(plan) => plan.profiles,
+        Err(error) => return plan_dialog("Remove the node", Err(error)),
+    };
+    let action = url!("node-remove", id = node.id, gone = in_use > 0, lower = SurvivalChange::lowers_any(&profiles));
+    let form = Form::new(action, "Remove the node", command);
     let body = form.confirm(node.name()).fields(html! {
         ol.plan {
             @if in_use > 0 {
@@ -218,12 +235,18 @@ pub async fn plan_removal(cx: &Context<'_>) -> Result<Reply> {
             }
             li { (text(node.name())) " leaves the cluster permanently. Its drives must be erased to rejoin." }
         }
+        @if !drives.is_empty() { (survival(&profiles)) }
     });
     Ok(Reply::dialog("Remove the node", body))
 }
 
 pub async fn remove(cx: &Context<'_>) -> Result<Reply> {
-    let request = RemoveNodeRequest { node: cx.required("id")?.to_owned(), gone: cx.flag("gone") };
+    let request = RemoveNodeRequest {
+        node: cx.required("id")?.to_owned(),
+        gone: cx.flag("gone"),
+        allow_lower_redundancy: cx.flag("lower"),
+        plan_only: false,
+    };
     let removal = cx.admin(endpoints::REMOVE_NODE, &request).await?;
     let (name, chunks) = (&removal.name, counted(removal.chunks_left, "chunk"));
     Ok(Reply::done(match removal.removed {

@@ -109,7 +109,7 @@ fn action(status: &ClusterStatus, problem: &Problem) -> Option<Action> {
             Action::Page("Show what uses the space", url!("space"))
         }
         ProblemKind::NoRedundancy => Action::Dialog("Add a drive", "cairn:AddDrive", url!("drive-add")),
-        ProblemKind::DataOnTooFewNodes => Action::Dialog("Rebalance", "cairn:ControlRepair", url!("rebalance")),
+        ProblemKind::DataOnTooFewNodes => Action::Page("Show the jobs", url!("jobs")),
         ProblemKind::ScrubOverdue => Action::Dialog("Scrub the drive", "cairn:StartScrub", url!("scrub", drive = id)),
         ProblemKind::JobPaused if id == "repair" => {
             Action::Dialog("Resume", "cairn:ControlRepair", url!("repair", action = "resume"))

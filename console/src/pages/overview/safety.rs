@@ -53,9 +53,9 @@ pub fn durability(status: &ClusterStatus) -> Markup {
         }
     };
     let rows = html! {
-        (row("Drives", data.spare_drives(), metadata.spare_drives().unwrap_or(0), standard_tolerance(status).unwrap_or(0)))
-        @if status.nodes.len() > 1 { (row("Nodes", data.nodes, metadata.nodes.unwrap_or(0), 0)) }
         @if let Some(zones) = metadata.zones { (row("Zones", data.zones, zones, 0)) }
+        @if status.nodes.len() > 1 { (row("Nodes", data.nodes, metadata.nodes.unwrap_or(0), 0)) }
+        (row("Drives", data.spare_drives(), metadata.spare_drives().unwrap_or(0), standard_tolerance(status).unwrap_or(0)))
     };
     let coding = ui::badge(Tone::Neutral, format!("Erasure coding {}", status.standard));
     let body = html! {

@@ -1,10 +1,11 @@
 //! Drives that are full, nearly full or filling up. They usually fill together, so there is one problem for all of them.
 
 use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity, Subject};
+use cairn_admin_api::api::profile::ClassUsage;
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness, HolderKind, SpaceHolder};
 use cairn_admin_api::format::advice::ADD_DRIVE;
-use cairn_admin_api::format::{bytes, counted, duration, shell};
+use cairn_admin_api::format::{bytes, capacity, counted, duration, shell};
 use cairn_core::Geometry;
 
 /// A drive is filling up if it will be nearly full within this many days.
@@ -19,8 +20,11 @@ pub struct Filling {
 
 pub(super) fn problems(status: &ClusterStatus, filling: &[Filling]) -> Option<Problem> {
     let capacity = &status.capacity;
+    let has_room = cluster_has_room(status);
     let (kind, severity, effect) = match capacity.state {
         Fullness::Normal => return forecast(filling),
+        Fullness::NearlyFull if has_room => (ProblemKind::DriveNearlyFull, Severity::Note, HAS_ROOM),
+        Fullness::Full if has_room => (ProblemKind::DriveFull, Severity::Note, HAS_ROOM),
         Fullness::NearlyFull => (ProblemKind::DriveNearlyFull, Severity::Warning, "so uploads may soon be refused"),
         Fullness::Full if !capacity.full_nodes.is_empty() => {
             (ProblemKind::DriveFull, Severity::Critical, "so all writes except deletes are refused")
@@ -38,11 +42,34 @@ pub(super) fn problems(status: &ClusterStatus, filling: &[Filling]) -> Option<Pr
         None => format!("the metadata drives of node {} are full", capacity.full_nodes.join(", ")),
     };
     let others = capacity.drives.iter().filter(|drive| drive.state != Fullness::Normal && Some(*drive) != first);
-    let problem = Problem::new(kind, severity, format!("{state}, {effect}"), step(status));
+    let next = if has_room { step_with_room(status) } else { step(status) };
+    let problem = Problem::new(kind, severity, format!("{state}, {effect}"), next);
     Some(
         Problem { subject: first.map(subject), ..problem }
             .with_details(refusal(status))
             .with_details(others.map(describe)),
+    )
+}
+
+const HAS_ROOM: &str = "but the other drives have room";
+
+/// Whether every storage class of a cluster can write without the nearly full drives, and has used less than 90 % of its space.
+fn cluster_has_room(status: &ClusterStatus) -> bool {
+    let has_room = |usage: &ClassUsage| {
+        let left = usage.free_bytes.saturating_sub(usage.stranded_bytes.unwrap_or(0));
+        usage.has_room && left >= usage.stored_bytes.unwrap_or(u64::MAX) / 9
+    };
+    let is_in_use = |(class, usage): &(&String, &ClassUsage)| *class == "STANDARD" || usage.stored_bytes != Some(0);
+    !status.is_standalone()
+        && status.capacity.full_nodes.is_empty()
+        && status.classes.iter().filter(is_in_use).all(|(_, usage)| has_room(usage))
+}
+
+fn step_with_room(status: &ClusterStatus) -> String {
+    let room = bytes(capacity::usable_bytes(status).unwrap_or(0));
+    format!(
+        "Nothing is needed yet: there is room for {room} more. New stripes that leave out full drives may be narrower, and then take \
+         more space. To avoid that, run {ADD_DRIVE} on the node of this drive."
     )
 }
 

@@ -133,6 +133,8 @@ fn kind_of(finding: &SafetyFinding) -> ProblemKind {
         FindingKind::NoVolume => ProblemKind::NotOnAVolume,
         FindingKind::WeakFilesystem => ProblemKind::WeakFilesystem,
         FindingKind::TooFewNodes => ProblemKind::DataOnTooFewNodes,
+        FindingKind::NoNodeSurvived => ProblemKind::ProfileSurvivesNoNode,
+        FindingKind::WritesNeedEveryNode => ProblemKind::WritesNeedEveryNode,
         FindingKind::WeakMetadata => ProblemKind::WeakMetadata,
         FindingKind::EarlierRelease => ProblemKind::NodeUnchecked,
         FindingKind::ReadOnly => ProblemKind::WritesStopped,

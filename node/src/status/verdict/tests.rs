@@ -4,7 +4,7 @@ use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::problem::Problem;
 use cairn_admin_api::api::status::{ExcludedDrive, Fullness};
 use cairn_admin_api::format::safety::banner_lines;
-use cairn_core::NodeId;
+use cairn_core::{FailureDomain, NodeId};
 
 use super::*;
 use crate::drives::report::LogReport;
@@ -28,7 +28,7 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
         lapses: Vec::new(),
         status: &status,
         margins: stripes("4+2", 2, 1),
-        profiles: [(ProfileId::STANDARD, ("STANDARD".to_owned(), "4+2".parse().unwrap()))].into(),
+        profiles: standard("4+2", FailureDomain::Node, &[2, 2, 2]),
         profile_changes: Vec::new(),
         reports,
         disks: BTreeMap::new(),
@@ -48,6 +48,13 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
     };
     change(&mut seen);
     assess(&seen)
+}
+
+/// STANDARD, on nodes with these numbers of drives, each in a zone of its own.
+fn standard(geometry: &str, domain: FailureDomain, drives: &[usize]) -> BTreeMap<ProfileId, ProfileFacts> {
+    let scheme = Scheme { geometry: geometry.parse().unwrap(), domain };
+    let shape = ClusterShape::new(drives.iter().copied().enumerate());
+    [(ProfileId::STANDARD, ProfileFacts { class: "STANDARD".to_owned(), scheme, shape })].into()
 }
 
 fn stripes(geometry: &str, drives: i32, disks: usize) -> Option<Margins> {
@@ -199,7 +206,8 @@ fn data_is_not_safe_before_it_has_been_checked() {
 #[test]
 fn bucket_that_moves_to_a_stronger_profile_is_not_safe_yet() {
     let moving = |seen: &mut Observations<'_>| {
-        seen.profiles.insert(ProfileId(7), ("STRONG".to_owned(), "3+3".parse().unwrap()));
+        let (_, strong) = standard("3+3", FailureDomain::Node, &[2, 2, 2]).pop_first().unwrap();
+        seen.profiles.insert(ProfileId(7), ProfileFacts { class: "STRONG".to_owned(), ..strong });
         seen.profile_changes.push(("photos".to_owned(), ProfileId(7)));
     };
     assert_eq!(verdict(|_| {}, moving).level, Degraded);
@@ -307,29 +315,47 @@ fn no_drive_is_requested_for_one_that_has_been_replaced() {
     }
 }
 
+fn expose(seen: &mut Observations<'_>) {
+    seen.margins.iter_mut().flatten().for_each(|(_, margin)| (margin.nodes, margin.zones) = (Some(0), Some(0)));
+}
+
 #[test]
-fn data_on_too_few_nodes_is_reported_if_a_rebalance_would_help() {
-    for (geometry, helps) in [("4+2", true), ("6+2", false)] {
+fn data_that_does_not_survive_the_domain_of_its_profile_needs_attention() {
+    assert_eq!(verdict(|_| {}, expose).level, Degraded);
+    for (domain, level) in [(FailureDomain::Node, Safe), (FailureDomain::Zone, Degraded)] {
         let found = verdict(
             |_| {},
             |seen| {
-                seen.margins = stripes(geometry, 2, 1);
-                seen.margins.iter_mut().flatten().for_each(|(_, margin)| margin.nodes = Some(0));
+                seen.profiles = standard("4+2", domain, &[2, 2, 2]);
+                seen.margins.iter_mut().flatten().for_each(|(_, margin)| margin.zones = Some(0));
             },
         );
-        assert_eq!(found.findings.iter().any(|it| it.kind == FindingKind::TooFewNodes), helps);
+        assert_eq!(found.level, level, "{domain}");
     }
 }
 
 #[test]
-fn data_in_too_few_zones_is_reported_if_a_rebalance_would_help() {
-    for (zone, helps) in [("2", true), ("1", false)] {
-        let found = verdict(
-            |status| status.nodes[2].zone = zone.to_owned(),
-            |seen| seen.margins.iter_mut().flatten().for_each(|(_, margin)| margin.zones = Some(0)),
-        );
-        assert_eq!(found.findings.iter().any(|it| it.message.contains("too few zones")), helps);
-    }
+fn exposed_data_is_reported_with_what_it_waits_for() {
+    let next = |change: fn(&mut ClusterStatus)| problems_of(change, expose).remove(0).next;
+    assert!(next(|_| {}).contains("after its next scan"));
+    assert!(next(|status| status.repair.paused = true).contains("cairn repair resume"));
+    assert!(next(|status| status.data.exposed.bytes_without_room = 3 << 30).contains("3.0 GiB"));
+    let needs_consent =
+        |status: &mut ClusterStatus| status.data.exposed.classes_needing_consent = vec!["STANDARD".into()];
+    assert!(next(needs_consent).contains("set-default 4+2 --survives node"));
+}
+
+#[test]
+fn profile_for_drives_is_unprotected_and_names_a_better_one() {
+    let found = verdict(|_| {}, |seen| seen.profiles = standard("10+2", FailureDomain::Drive, &[4, 4, 2]));
+    assert_eq!(found.level, Unprotected);
+    assert!(found.findings[0].remedy.as_ref().unwrap().contains("set-default 4+2"), "{found:?}");
+}
+
+#[test]
+fn status_says_when_writes_need_every_node() {
+    let found = verdict(|_| {}, |seen| seen.profiles = standard("1+1", FailureDomain::Node, &[1, 1, 0]));
+    assert_eq!((found.level, found.findings[0].kind), (Safe, FindingKind::WritesNeedEveryNode));
 }
 
 #[test]

@@ -167,7 +167,7 @@ problem_kinds! {
     /// of the old ones.
     SharedDisk = "shared-disk", "drives share a disk";
 
-    /// The metadata survives fewer drive failures than the profiles provide for the data. Without the
+    /// The metadata survives fewer failures than the profiles provide for the data. Without the
     /// metadata, the objects cannot be read.
     ///
     /// A single server copies its metadata to new drives by itself. In a cluster, add drives to the voters,
@@ -187,11 +187,25 @@ problem_kinds! {
     /// `cairn migrate status` shows the progress and the errors. See docs/how-to/migrate.md.
     MigrationUnfinished = "migration-unfinished", "a migration is unfinished";
 
-    /// Some stripes would not survive the loss of a node or a zone, although there are now enough of them.
-    /// They were written while one was down, full or not yet added.
+    /// Some stripes do not survive the loss of a node or a zone, although their profile says so. They were
+    /// written or rebuilt while too few nodes were up, or before the profile was changed.
     ///
-    /// `cairn rebalance apply` spreads them.
+    /// Repair spreads them by itself. If it cannot, the next step says why: it is paused, a node lacks
+    /// space, or the stripes of an earlier release must be narrowed. See docs/how-to/failure-domains.md.
     DataOnTooFewNodes = "data-on-too-few-nodes", "some data is on too few nodes";
+
+    /// A profile survives the loss of drives, but one node may hold more of a stripe than the stripe can
+    /// lose. The profile is too wide for the nodes, or was chosen before they were added.
+    ///
+    /// The next step names a profile that survives a node. Its command shows a plan first. See
+    /// docs/how-to/failure-domains.md.
+    ProfileSurvivesNoNode = "profile-survives-no-node", "a profile does not survive the loss of a node";
+
+    /// The data survives the loss of any node, but without the largest one too few drives remain for a new
+    /// stripe. Objects can then be read, but uploads are refused.
+    ///
+    /// Add drives to the other nodes. See docs/how-to/failure-domains.md.
+    WritesNeedEveryNode = "writes-need-every-node", "uploads would stop after the loss of a node";
 
     /// A server can keep writing on half of its drives only if a file on another disk, the witness, records
     /// which drives are current. That file is in the state directory, which is on the same disk as a drive
@@ -213,7 +227,7 @@ problem_kinds! {
     NodeUnchecked = "node-unchecked", "a node has not been checked";
 
     /// A drive has no room for more data. If too few drives have room, uploads are refused with the status
-    /// 507. Reads and deletes still work.
+    /// 507. Reads and deletes still work. While the other drives of a cluster have room, this is only a note.
     ///
     /// The next step names the largest thing whose space you can release. Deleting objects frees nothing
     /// while history, snapshots or old versions keep them. Never delete files in the directory of a drive.

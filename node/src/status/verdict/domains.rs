@@ -1,0 +1,135 @@
+//! The part of the verdict about nodes and zones: whether the profiles survive one, and whether the data does what they say.
+
+use cairn_admin_api::api::repair::RepairJobKind;
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::api::verdict::SafetyLevel::{Degraded, Safe, Unknown, Unprotected};
+use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyMargin};
+use cairn_admin_api::format::advice::ADD_DRIVE;
+use cairn_admin_api::format::{bytes, jobs};
+use cairn_core::{FailureDomain, Scheme};
+use cairn_state_machine::rows::profile::ProfileId;
+
+use super::{Findings, Observations, ProfileFacts};
+use crate::status::survival::NODES_MIN;
+
+/// Reports complete stripes that do not survive the failure domain of their profile.
+pub(super) fn check_data(seen: &Observations<'_>, findings: &mut Findings) {
+    for (id, profile) in &seen.profiles {
+        let domain = profile.scheme.domain;
+        if domain == FailureDomain::Drive {
+            continue;
+        }
+        let (mut is_exposed, mut is_counted) = (false, true);
+        for (_, geometry, margin) in seen.stripes().filter(|(of, ..)| of == id) {
+            let survived = match domain {
+                FailureDomain::Zone if profile.shape.zones() <= 1 => Some(0),
+                FailureDomain::Zone => margin.zones,
+                _ => margin.nodes,
+            };
+            // Stripes that lack chunks have findings of their own.
+            is_exposed |= survived == Some(0) && margin.drives == geometry.tolerance() as i32;
+            is_counted &= survived.is_some();
+        }
+        let lacks_domains = seen.profiles_in_use().contains(id) && profile.shape.fit(profile.scheme).is_none();
+        if is_exposed || lacks_domains {
+            let message = format!("some {} data does not survive the loss of a {domain}", profile.class);
+            let remedy = Some(remedy(seen.status, profile));
+            let finding = SafetyFinding::new(FindingKind::TooFewNodes, Degraded, message);
+            findings.0.push(SafetyFinding { remedy, is_effect: true, ..finding });
+        } else if !is_counted {
+            findings.add_effect(FindingKind::Unchecked, Unknown, "the redundancy check has not finished".to_owned());
+        }
+    }
+}
+
+/// The command that gives a profile this scheme.
+fn command(class: &str, Scheme { geometry, domain }: Scheme) -> String {
+    match class {
+        "STANDARD" => format!("`cairn profile set-default {geometry} --survives {domain}`"),
+        _ => format!("`cairn profile add {class} {geometry} --survives {domain}`"),
+    }
+}
+
+/// What makes the exposed stripes of a profile survive their failure domain. The obstacles come first.
+fn remedy(status: &ClusterStatus, ProfileFacts { class, scheme, shape }: &ProfileFacts) -> String {
+    let (exposed, domain) = (&status.data.exposed, scheme.domain);
+    if shape.fit(*scheme).is_none() {
+        let lower = shape.fit_or_lower(*scheme).map_or(FailureDomain::Drive, |it| it.domain);
+        return format!(
+            "Too few {domain}s have drives for {}. Add a {domain}, or accept less protection with {}.",
+            scheme.geometry,
+            command(class, Scheme { domain: lower, ..*scheme })
+        );
+    }
+    if exposed.classes_lacking_domains.contains(class) {
+        return format!(
+            "It has more parity than the profile, and too few {domain}s have drives for that. Add drives or a {domain}, or \
+             re-encode it with `cairn profile apply BUCKET {class}` (BUCKET is each one in `cairn bucket ls`)."
+        );
+    }
+    if status.repair.paused {
+        return "Repair spreads it after `cairn repair resume`.".to_owned();
+    }
+    if exposed.classes_needing_consent.contains(class) {
+        return format!(
+            "It must be re-encoded into narrower stripes, which take more space. After `cairn upgrade finalize`, start that with {}.",
+            command(class, *scheme)
+        );
+    }
+    if exposed.bytes_without_room > 0 {
+        return format!(
+            "The {domain}s with too few of its chunks lack about {} below their warning level. Delete objects, or run {ADD_DRIVE} \
+             on the {domain} with the least free space.",
+            bytes(exposed.bytes_without_room)
+        );
+    }
+    let active = |kind| jobs::active(&status.repair.jobs).find(|job| job.kind == kind);
+    match active(RepairJobKind::Rebalance).or_else(|| active(RepairJobKind::Recode)) {
+        Some(job) => format!("Wait for repair to spread it ({}).", jobs::summary(job)),
+        None => "Repair spreads it after its next scan, which `cairn repair run` starts now.".to_owned(),
+    }
+}
+
+/// Reports what an installation in which nothing has failed is not set up to survive.
+pub(super) fn check_profiles(seen: &Observations<'_>, metadata: SafetyMargin, findings: &mut Findings) {
+    let in_use = seen.profiles_in_use();
+    let in_use = || seen.profiles.iter().filter(|(id, _)| in_use.contains(id));
+    for (id, profile) in in_use() {
+        let ProfileFacts { class, scheme, shape } = profile;
+        if scheme.domain == FailureDomain::Drive {
+            // A profile without parity has a finding of its own.
+            if scheme.geometry.tolerance() > 0
+                && seen.status.nodes.len() >= NODES_MIN
+                && let Some(better) = shape.surviving_a_node(scheme.geometry)
+            {
+                let message = format!("{class} is {} for drives, so the loss of a node can lose data", scheme.geometry);
+                let remedy = format!("Run {}.", command(class, better));
+                findings.add_with_remedy(FindingKind::NoNodeSurvived, Unprotected, message, remedy);
+            }
+        } else if *id == ProfileId::STANDARD && !shape.stays_writable(*scheme) {
+            let domain = scheme.domain;
+            let message = format!("uploads stop while the {domain} with the most drives is down");
+            let remedy = format!(
+                "Writes with {} need {} drives. Run {ADD_DRIVE} on the other {domain}s until they have that many together.",
+                scheme.geometry,
+                scheme.geometry.tolerance() + 1
+            );
+            findings.add_with_remedy(FindingKind::WritesNeedEveryNode, Safe, message, remedy);
+        }
+    }
+    let wanted = in_use().map(|(_, profile)| profile.scheme.domain).max().unwrap_or_default();
+    let (domain, remedy) = if wanted >= FailureDomain::Node && metadata.nodes == Some(0) {
+        (FailureDomain::Node, "Add nodes until three are voters. The third needs no space for chunks")
+    } else if wanted == FailureDomain::Zone && metadata.zones == Some(0) {
+        (FailureDomain::Zone, "Add voters until no zone has half of them. A voter needs no space for chunks")
+    } else {
+        return;
+    };
+    let message = format!("the data survives the loss of a {domain}, but the quorum of the metadata does not");
+    findings.add_with_remedy(
+        FindingKind::WeakMetadata,
+        Unprotected,
+        message,
+        format!("{remedy} (docs/how-to/two-servers.md)."),
+    );
+}
