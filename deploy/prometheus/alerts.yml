@@ -92,8 +92,11 @@ groups:
           summary: "Repair has no drive for {{ $value }} chunks"
           runbook: docs/how-to/alerts.md#cairnrepairneedsdrive
 
+      # The problem is only a note while the other drives of a cluster have room.
       - alert: CairnDriveNearlyFull
-        expr: max by (namespace, job, drive, label) (cairn_drive_nearly_full) == 1
+        expr: >-
+          max by (namespace, job, drive, label) (cairn_drive_nearly_full) == 1
+          unless on (namespace, job) cairn_problems{name=~"drive-full|drive-nearly-full", severity="note"} > 0
         for: 15m
         labels: { severity: warning }
         annotations:

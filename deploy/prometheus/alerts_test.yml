@@ -187,6 +187,20 @@ tests:
           - { labels: '{alertname="CairnCertificateExpiring"}', value: 1 }
           - { labels: '{alertname="CairnLogTimeOff"}', value: 1 }
 
+  - name: a full drive is no alert while the cluster has room
+    interval: 1m
+    input_series:
+      - { series: 'cairn_drive_nearly_full{job="cairn",drive="1",label="disk-1"}', values: 1x40 }
+      - { series: 'cairn_problems{job="cairn",name="drive-full",severity="note"}', values: 1x20 0x20 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="CairnDriveNearlyFull"}', value: 1 }
+
   - name: a stuck job is reported until it continues
     interval: 1m
     input_series:

@@ -54,7 +54,8 @@ zones:
 antiAffinity: required
 
 # How long a pod that is deleted waits until the cluster can do without it. 0 disables the wait.
-safeStopSeconds: 600
+# Kubernetes then stops the pod although its data is needed, so the default is a week, which outlasts the rebuild of a node.
+safeStopSeconds: 604800
 
 podDisruptionBudget:
   enabled: true
