@@ -18,6 +18,7 @@ mod disaster;
 mod divergence;
 mod draining;
 mod extract;
+mod failure_domains;
 mod formation;
 mod full;
 mod growing;

@@ -58,6 +58,8 @@ table! {
         DataDegraded: Long redundancy::data_degraded,
         DataBelowProfile: Long redundancy::data_below_profile,
         DataOnTooFewNodes: Long redundancy::data_on_too_few_nodes,
+        ProfileSurvivesNoNode: Long redundancy::profile_survives_no_node,
+        WritesNeedEveryNode: Long redundancy::writes_need_every_node,
         NotOnAVolume: Long redundancy::not_on_a_volume,
         NoRedundancy: Long redundancy::no_redundancy,
         SharedDisk: Long redundancy::shared_disk,

@@ -1,5 +1,5 @@
 """Fills a standalone server and a cluster with the previous release, upgrades them, rolls back, upgrades again, finalizes and restores.
-It does the same with a cluster and its standby, which then switch roles.
+It does the same with a cluster and its standby, which then switch roles, and upgrades three nodes of six drives.
 
 The cluster is under load behind HAProxy, and its clients never retry. After a failure, the directory with the logs is kept.
 """
@@ -22,7 +22,7 @@ from features import Features
 from nodes import ROOT_KEY, TIMEOUT_SECONDS, Endpoint, Node, configure_cluster, report, run, start, wait_until
 from writers import KINDS, Load, Multipart
 
-LAYOUTS = ["standalone", "cluster", "pair"]
+LAYOUTS = ["standalone", "cluster", "pair", "wide"]
 HAPROXY_EXAMPLE = Path(__file__).resolve().parents[2] / "deploy/compose/cluster/haproxy.cfg"
 
 
@@ -74,6 +74,14 @@ class Site(contextlib.ExitStack):
         configure_cluster(self.nodes)
         storage.settings[storage.settings.index("--listen")] = "--metrics"
         storage.settings += ["--roles", "storage"]
+        self.start_cluster()
+
+    def wide_cluster(self, program):
+        self.nodes = self.gateways = [self.add_node(program, name, 6) for name in ["one", "two", "three"]]
+        configure_cluster(self.nodes)
+        self.start_cluster()
+
+    def start_cluster(self):
         start(*self.nodes)
         self.front = Endpoint()
         self.balance("haproxy", self.front, [f"server {node.log.stem} {node.address} check" for node in self.gateways])
@@ -306,6 +314,29 @@ def exercise_pair(primary, standby, earlier, current):
         run(node.program, "audit", "--physical", "--dir", node.state, env={})
 
 
+def exercise_wide(site, earlier, current):
+    """While one of these nodes is down, release 0.4.0 writes stripes that survive no node. The upgrade must finish regardless."""
+    site.wide_cluster(earlier)
+    site.wait_redundant()
+    writers = site.new_writers()
+    for node in site.nodes:
+        report(f"upgrading {node.log.stem}")
+        with site.load(writers):
+            node.cli(f"node can-stop {node.peer} --wait --timeout {TIMEOUT_SECONDS}s")
+            node.stop()
+        node.program = current
+        with site.load(writers):
+            start(node)
+    site.finalize()
+    for node, other in zip(site.nodes, site.nodes[1:] + site.nodes):
+        report(f"reading everything without {node.log.stem}")
+        site.wait_redundant()
+        node.stop()
+        for writer in writers:
+            writer.check(other)
+        start(node)
+
+
 def try_promote(node):
     """A switch is refused until the standby has checked its drives after its start."""
     return run(node.program, "standby", "promote", "--dir", node.state, env={}, codes=(0, 1)).returncode == 0
@@ -328,6 +359,8 @@ def main():
             if layout == "pair":
                 (home / "standby").mkdir()
                 exercise_pair(site, site.enter_context(Site(home / "standby")), options.earlier, options.current)
+            elif layout == "wide":
+                exercise_wide(site, options.earlier, options.current)
             else:
                 getattr(site, layout)(options.earlier)
                 exercise(site, options.earlier, options.current)

@@ -9,7 +9,7 @@
 //! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
 //! - [`storage_only`]: a cluster with storage-only nodes, and changes of roles
 //! - [`features`]: all features on the same objects, also with a [`key_service`]
-//! - [`sites`]: three distant zones
+//! - [`sites`]: three distant zones; [`shapes`]: unequal nodes with many drives
 //! - [`recovery`]: backups, the loss of the metadata, and its recovery
 //! - [`faults`] and [`disk_faults`]: random faults
 //! - [`rollback`]: disks that return to an earlier state
@@ -37,6 +37,7 @@ pub mod power;
 pub mod recovery;
 pub mod rollback;
 pub mod scenarios;
+pub mod shapes;
 pub mod sites;
 mod standby;
 pub mod storage_only;

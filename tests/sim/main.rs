@@ -229,6 +229,11 @@ fn cluster_keeps_acknowledged_writes() {
 }
 
 #[test]
+fn clusters_of_any_shape_survive_a_node() {
+    Seeds { test: "clusters_of_any_shape", default_count: 2, long_count: 500 }.run(cluster::shapes::simulate);
+}
+
+#[test]
 fn paged_listings_match_the_model() {
     Seeds { test: "paged_listings", default_count: 1, long_count: 100 }.run(cluster::listings::simulate);
 }

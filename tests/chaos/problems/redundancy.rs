@@ -105,13 +105,36 @@ pub fn data_below_profile(site: &mut Site) {
     site.follow("cairn repair resume");
 }
 
-pub fn data_on_too_few_nodes(site: &mut Site) {
+/// Two nodes join one that has data, and whose profile is therefore for drives.
+fn grow_to_three_nodes(site: &mut Site, before_growth: &str) {
     site.add_node("one", THREE_DISKS);
     site.put_into_service();
+    site.run(before_growth);
     site.add_node("two", "/srv/disk-1");
     site.add_node("three", "/srv/disk-1");
+}
+
+pub fn data_on_too_few_nodes(site: &mut Site) {
+    grow_to_three_nodes(site, "cairn repair pause");
+    site.run("cairn profile set-default 2+1 --survives node --yes");
     site.see();
-    site.follow_and_confirm("cairn rebalance apply");
+    site.follow("cairn repair resume");
+}
+
+pub fn profile_survives_no_node(site: &mut Site) {
+    grow_to_three_nodes(site, "true");
+    site.see();
+    site.follow_and_confirm("cairn profile set-default");
+}
+
+pub fn writes_need_every_node(site: &mut Site) {
+    site.add_node("one", "/srv/disk-1");
+    site.add_node("two", "/srv/disk-1 /srv/disk-2");
+    site.add_node("three", "/srv/disk-1 --roles gateway,metadata");
+    site.put_into_service();
+    site.see();
+    let command = site.command_with_dir("cairn drive add", "/srv/new");
+    site.run(&command);
 }
 
 pub fn not_on_a_volume(site: &mut Site) {

@@ -108,6 +108,10 @@ pub struct Machine {
     pub lifecycle_day: Cell<Day>,
     /// Whether the node starts as a storage-only node next time.
     pub storage_only: Cell<bool>,
+    /// Cleared for a voter without chunks. Takes effect at the next start.
+    pub stores_chunks: Cell<bool>,
+    /// The zone with which the node registers.
+    pub zone: Cell<&'static str>,
     /// Set while a storage-only node runs and is registered.
     pub storage_node: Cell<Option<NodeId>>,
     drives: RefCell<Vec<PathBuf>>,
@@ -166,6 +170,8 @@ impl Machine {
             has_key_file: Cell::new(true),
             lifecycle_day: Cell::default(),
             storage_only: Cell::new(false),
+            stores_chunks: Cell::new(true),
+            zone: Cell::new(""),
             storage_node: Cell::new(None),
             drives: RefCell::new(vec![PathBuf::from(DRIVE)]),
             metadata_drives: RefCell::default(),
@@ -269,6 +275,11 @@ impl Machine {
         let at = PathBuf::from(format!("/disk-{}", self.disks_created.get()));
         self.disks.mount(&at, self.disk_seed());
         at
+    }
+
+    /// The disk of each drive.
+    pub fn all_disks(&self) -> Vec<FaultyFs> {
+        self.drives.borrow().iter().map(|drive| self.disks.disk_for(drive).unwrap_or_else(|| self.disk())).collect()
     }
 
     pub fn has_several_drives(&self) -> bool {
@@ -535,8 +546,8 @@ impl Machine {
             seeds: cairn_node::peers::seeds::Seeds::fixed((0..self.env.machines).map(address)),
             expected_nodes: 0,
             s3: None,
-            zone: String::new(),
-            roles: Roles::ALL,
+            zone: self.zone.get().to_owned(),
+            roles: Roles { storage: self.stores_chunks.get(), ..Roles::ALL },
             detector_config: DetectorConfig::new(
                 Duration::from_millis(500),
                 if self.env.production_timeouts { PRODUCTION_GRACE } else { GRACE },

@@ -101,6 +101,7 @@ pub fn latencies() {
             geometry: "1+2".parse().unwrap(),
             from: None,
             allow_lower_redundancy: false,
+            domain: None,
         };
         world.machines[leader].wait_until_running().await.log.propose(vec![Operation::Profile(copies)]).await.unwrap();
         let (near, far) = (client(world, (leader + 3) % MACHINES).await, client(world, 2).await);

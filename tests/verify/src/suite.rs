@@ -22,7 +22,7 @@ const SHORT_SELECTION: &[(&str, &str)] = &[
     // Raft, gossip and repair in a cluster whose nodes are killed.
     (CHAOS, "cluster::cluster_survives_two_killed_nodes_under_load"),
     // Node management and placement.
-    (CHAOS, "draining::node_is_drained_under_load"),
+    (CHAOS, "failure_domains::three_nodes_of_six_drives_survive_any_node_after_maintenance"),
 ];
 
 /// The simulator's seeds are divided evenly among this many parts of the long suite.
