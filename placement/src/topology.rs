@@ -202,6 +202,13 @@ impl Layout {
         Self::new(self.profiles.clone(), self.zones.clone(), drives)
     }
 
+    /// The layout after a node has moved to another zone, for a plan.
+    pub fn with_zone(&self, node: NodeId, zone: String) -> Self {
+        let mut zones = self.zones.clone();
+        zones.insert(node, zone);
+        Self::new(self.profiles.clone(), zones, self.drives.clone())
+    }
+
     /// The layout after a profile has been added or changed, for a plan.
     pub fn with_profile(&self, id: ProfileId, row: ProfileRow) -> Self {
         let mut profiles = self.profiles.clone();

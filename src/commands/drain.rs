@@ -228,7 +228,7 @@ mod tests {
             "1200 chunks (3.0 GiB) will move to 6 other",
             "about 60 s",
             "space: 40.0 GiB",
-            "now, STANDARD is written as 4+2, and survives the loss of any 1 node, or 2 drives",
+            "before, STANDARD is written as 4+2, and survives the loss of any 1 node, or 2 drives",
             "afterwards, STANDARD is written as 4+2, and survives the loss of 2 drives, but not of a node",
             "WILL NO LONGER BE PROTECTED against the loss of a node",
         ] {

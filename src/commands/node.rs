@@ -171,8 +171,15 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {
     // A server of release 0.4.0 has no plan. The removal itself reports every other reason for an error.
     let plan = client.call(endpoints::REMOVE_NODE, &RemoveNodeRequest { plan_only: true, ..request.clone() }).await;
     let profiles = plan.map(|plan| plan.profiles).unwrap_or_default();
-    if !drives.is_empty() {
+    if !drives.is_empty() && !profiles.is_empty() {
+        eprintln!("With all nodes up, before and after the removal of node {}:", node.name());
         profiles.iter().flat_map(safety::change_lines).for_each(|line| eprintln!("  {line}"));
+    }
+    let nodes = client.call(endpoints::GET_STATUS, &Empty {}).await?.nodes;
+    if !node.storage_only && nodes.iter().filter(|it| !it.storage_only).count() == 3 {
+        output::notice(
+            "warning: only two nodes will hold the metadata, so the cluster survives the loss of a node again only after you add one",
+        );
     }
     request.allow_lower_redundancy = SurvivalChange::lowers_any(&profiles);
     if args.gone && chunks > 0 {

@@ -176,14 +176,15 @@ async fn put(
     }
     let survival = plan.survival.as_ref();
     if changes_geometry || domain.is_some() || survival.is_some_and(is_worth_showing) {
-        match plan.change.as_ref().filter(|_| class == "STANDARD" && drive_class.is_none()) {
-            Some(change) => standard::print_before_confirmation(change),
-            None if current.is_some() => {
-                eprintln!("Existing stripes are re-encoded now if that adds parity or widens them.")
+        if let Some(change) = plan.change.as_ref().filter(|_| class == "STANDARD" && drive_class.is_none()) {
+            standard::print_before_confirmation(change);
+            survival.and_then(safety::lowering_warning).into_iter().for_each(|line| eprintln!("{line}."));
+        } else {
+            if current.is_some() {
+                eprintln!("Existing stripes are re-encoded now if that adds parity or widens them.");
             }
-            None => {}
+            survival.into_iter().flat_map(safety::change_lines).for_each(|line| eprintln!("  {line}"));
         }
-        survival.into_iter().flat_map(safety::change_lines).for_each(|line| eprintln!("  {line}"));
         if let Some(current) = current.filter(|current| geometry.tolerance() < current.survives) {
             let (now, afterwards) = (safety::survival(current.survives), safety::survival(geometry.tolerance()));
             eprintln!("New data now {now}. After this change, it {afterwards}.");
@@ -297,7 +298,7 @@ fn render(profiles: &Profiles) -> String {
         let survival = profile.usage.survival.as_ref();
         let mut row = vec![
             profile.class.clone(),
-            profile.geometry.clone(),
+            safety::written_geometry(&profile.geometry, survival),
             safety::profile_tolerance(profile.survives, survival),
             format!("{:.2}", profile.overhead),
             tiers::drives(&profile.usage),
@@ -329,7 +330,12 @@ fn render(profiles: &Profiles) -> String {
         text.line(format!("bucket {} uses {}{state}", bucket.bucket, bucket.class));
     }
     if let Some(proposed) = &profiles.proposed {
-        text.line(format!("{proposed} is recommended for these drives: `cairn profile set-default {proposed}`"));
+        let command = format!("cairn profile set-default {proposed}");
+        if profiles.profiles.iter().any(|it| it.class == "STANDARD" && it.geometry == *proposed) {
+            text.line(format!("STANDARD can be protected against the loss of a node: `{command} --survives node`"));
+        } else {
+            text.line(format!("{proposed} is recommended for these drives: `{command}`"));
+        }
     }
     text.into()
 }

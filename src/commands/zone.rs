@@ -26,6 +26,9 @@ pub enum ZoneCommand {
         node: String,
         /// Zone name, at most 64 bytes
         zone: String,
+        /// Proceed even if data must be re-encoded into narrower stripes, or no longer survives the loss of a zone
+        #[arg(long, short)]
+        yes: bool,
         #[command(flatten)]
         connection: ConnectionArgs,
     },
@@ -72,10 +75,14 @@ pub async fn run(command: ZoneCommand) -> anyhow::Result<()> {
             let zones = group_by_zone(&args.client()?.call(endpoints::GET_STATUS, &Empty {}).await?);
             output::print(args.json, &zones, render(&zones))
         }
-        ZoneCommand::Set { node, zone, connection } => {
-            let node = connection.client()?.call(endpoints::SET_ZONE, &SetZoneRequest { node, zone }).await?;
+        ZoneCommand::Set { node, zone, yes, connection } => {
+            let request = SetZoneRequest { node, zone, allow_lower_redundancy: yes };
+            let node = connection.client()?.call(endpoints::SET_ZONE, &request).await?;
             let zone = if node.zone.is_empty() { "no zone".to_owned() } else { format!("zone {}", node.zone) };
-            let text = format!("node {} is in {zone}; repair moves existing data if it then survives more zones\n", node.name());
+            let text = format!(
+                "node {} is in {zone}; repair moves existing data if it then survives more zones\n",
+                node.name()
+            );
             output::print(connection.json, &node, text)
         }
         ZoneCommand::Prefer { zone, connection } => {

@@ -264,6 +264,23 @@ fn drain_that_leaves_two_nodes_lowers_the_failure_domain_with_consent() {
     site.read_without_each_node();
 }
 
+#[test]
+fn change_of_zone_that_narrows_the_stripes_needs_confirmation() {
+    if !long_or_selected() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut site = Site::form(Testbed::new(CAIRN, home.path()), &[2, 2, 2]);
+    for (number, zone) in [(1, "a"), (2, "b"), (3, "c")] {
+        site.testbed.run_ok("one", &format!("cairn zone set 10.0.0.{number}:7000 {zone}"));
+    }
+    site.testbed.run_ok("one", "cairn profile set-default 4+2 --survives zone --yes");
+    let refusal = site.testbed.run_ok("one", "! cairn zone set 10.0.0.3:7000 b 2>&1");
+    assert!(refusal.contains("afterwards, STANDARD is written as 2+2"), "{refusal}");
+    site.testbed.run_ok("one", "cairn zone set 10.0.0.3:7000 b --yes");
+    assert!(site.testbed.run_ok("one", "cairn profile ls").contains("4+2, written as 2+2"));
+}
+
 /// `nodes` has the number of drives of each node, and their size in MiB.
 fn fill(home: &Path, nodes: &[(usize, u64)]) {
     let testbed = Testbed::new(CAIRN, home).with_grace(3600);

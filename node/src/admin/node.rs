@@ -3,20 +3,38 @@
 use std::sync::Arc;
 
 use cairn_admin_api::api::node::{LeaderZone, Node, SetZoneRequest};
-use cairn_state_machine::Operation;
+use cairn_admin_api::format::safety;
+use cairn_placement::Layout;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::{Operation, Row as _};
 
-use crate::api_error::{Result, commit, invalid};
+use crate::api_error::{Result, commit, conflict, invalid};
 use crate::status::nodes::NodeDirectory;
+use crate::status::survival;
 
 /// The longest zone name. Node configuration files have the same limit.
 const ZONE_BYTES_MAX: usize = 64;
 
 /// Changes a node's zone, which affects new writes at once. The zone in its configuration file is used only when it joins.
-pub(super) async fn set_zone(nodes: Arc<NodeDirectory>, SetZoneRequest { node, zone }: SetZoneRequest) -> Result<Node> {
+pub(super) async fn set_zone(nodes: Arc<NodeDirectory>, request: SetZoneRequest) -> Result<Node> {
+    let SetZoneRequest { node, zone, allow_lower_redundancy } = request;
     if zone.len() > ZONE_BYTES_MAX || zone.contains(char::is_control) {
         return Err(invalid(format_args!("zone: at most {ZONE_BYTES_MAX} bytes, without control characters")));
     }
     let (id, node) = nodes.find(&node).await?;
+    let view = nodes.client.read().await?;
+    // Until the first bucket is created, STANDARD adapts to the zones.
+    if !allow_lower_redundancy && ClusterRow::require(&view, &())?.buckets_created > 0 {
+        let layout = Layout::read(&view)?;
+        if let Some(change) = survival::first_narrowed(&layout, &layout.with_zone(id, zone.clone())) {
+            return Err(conflict(format_args!(
+                "the zones would be too few or too small for {}, so nothing was changed: {}. To proceed, use --yes",
+                change.class,
+                safety::change_lines(&change).join("; ")
+            )));
+        }
+    }
+    drop(view);
     commit(&nodes.client, vec![Operation::SetZone(id, zone.clone())]).await?;
     Ok(Node { zone, ..node })
 }

@@ -36,8 +36,8 @@ pub fn plan(view: &View, drives: &Drives, (id, row): (BucketId, BucketRow), clas
     let geometry = target.geometry;
     let written_bytes = bytes.div_ceil(geometry.k() as u64).saturating_mul(geometry.positions() as u64);
     let free_bytes = classes::usage(view, drives)?.get(class).map_or(0, |usage| usage.free_bytes);
-    let is_below_standard = geometry.tolerance() < standard.geometry.tolerance();
-    let lowers_redundancy = is_below_standard || geometry.tolerance() < current.geometry.tolerance();
+    let is_below_standard = target.is_weaker_than(&standard);
+    let lowers_redundancy = is_below_standard || target.is_weaker_than(current);
     let refused = if is_below_standard && row.lock.is_some() {
         Some("its versions can be locked, so they must tolerate as many failures as STANDARD")
     } else {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::DriveRequest;
 use cairn_admin_api::api::node::Liveness;
+use cairn_admin_api::format;
 use cairn_core::{ChunkStore as _, ClusterShape, DriveId, LogIndex, NodeId, Scheme};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_metadata::{Client, View};
@@ -267,6 +268,11 @@ fn refusal(error: &DrainPlanError, standard: Scheme, remaining: &ClusterShape) -
             let narrower = remaining.fit(standard).unwrap_or_else(|| remaining.default_scheme()).geometry;
             format!("{error}, or narrow the profile with `cairn profile set-default {narrower}`")
         }
+        DrainPlanError::InsufficientSpace { bytes, free_bytes } => format!(
+            "{} must move, but the other drives have only {} free; delete objects or add drives",
+            format::bytes(*bytes),
+            format::bytes(*free_bytes)
+        ),
         _ => error.to_string(),
     }
 }

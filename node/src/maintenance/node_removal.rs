@@ -31,11 +31,14 @@ pub async fn remove(nodes: Arc<NodeDirectory>, request: RemoveNodeRequest) -> Re
         return Err(conflict("it is the only node"));
     }
     if matches!(node.liveness, Liveness::Alive | Liveness::NotReady) {
-        return Err(conflict(format_args!(
-            "node {name} is alive: stop it before removing it. To keep full redundancy, first move its data with \
-             `cairn node drain {} --wait`",
-            quote(&name)
-        )));
+        let drain = match node.drives {
+            0 => String::new(),
+            _ => format!(
+                ". To keep full redundancy, first move its data with `cairn node drain {} --wait`",
+                quote(&name)
+            ),
+        };
+        return Err(conflict(format_args!("node {name} is alive: stop it before removing it{drain}")));
     }
     let view = client.read().await?;
     let mut drives = drive_states(&view)?;

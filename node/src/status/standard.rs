@@ -13,6 +13,8 @@ use cairn_metadata::View;
 use cairn_placement::{DriveSpace, Layout};
 use cairn_repair::plan::space::{DriveHeadroom, DriveOutlook, Reencoding, Shortage, forecast};
 use cairn_repair::scan::scan_table;
+use cairn_state_machine::batch::RELEASE_0_5_VERSION;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveLedgerRow;
@@ -85,8 +87,8 @@ pub async fn plan(service: &StatusService, requested: Option<Scheme>) -> Result<
     let space = of_standard(&layout, service.drive_space().await?);
     let Some(scheme) = requested.or_else(|| recommend(&layout, &space)) else { return Ok(None) };
     let mut change = estimate(service, &view, &layout, &space, scheme)?;
-    let geometry = scheme.geometry;
-    change.obstacle = change.obstacle.map(|it| format!("{it}, then run `cairn profile set-default {geometry}`."));
+    let command = change.to.command();
+    change.obstacle = change.obstacle.map(|it| format!("{it}, then run `{command}`."));
     let GeometryChange { from, to, .. } = &change;
     let gains_domain = scheme.domain > layout.scheme(ProfileId::STANDARD).domain;
     let gains = to.survives > from.survives || to.usable_bytes > from.usable_bytes || gains_domain;
@@ -143,7 +145,9 @@ fn estimate(
 ) -> Result<GeometryChange> {
     let shape = layout.shape(space.keys().copied());
     let written = shape.fit_or_lower(scheme).unwrap_or(scheme);
-    let is_too_wide = |geometry| written.domain > FailureDomain::Drive && !shape.holds(Scheme { geometry, ..written });
+    // Stripes are narrowed for a failure domain only once it can be stored.
+    let narrows = written.domain > FailureDomain::Drive && ClusterRow::version(view)? >= RELEASE_0_5_VERSION;
+    let is_too_wide = |geometry| narrows && !shape.holds(Scheme { geometry, ..written });
     let sample = Sample::read(view, written.geometry, &is_too_wide)?;
     let mut filesystems = BTreeMap::<DriveId, Filesystem>::new();
     let mut data_bytes = 0;

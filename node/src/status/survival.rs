@@ -18,7 +18,8 @@ const DOMAINS_TO_NARROW_MIN: usize = 3;
 /// With fewer nodes, the quorum is lost with one of them, so no profile is expected to survive a node.
 pub(super) const NODES_MIN: usize = 3;
 
-/// What a new stripe of the profile survives if nothing has failed.
+/// What a new stripe of the profile survives if nothing has failed. Units larger than its failure domain do not count, because
+/// a stripe ceases to survive them as soon as a drive is full.
 pub fn of(layout: &Layout, profile: ProfileId) -> Survival {
     let wanted = layout.scheme(profile);
     let shape = layout.shape(layout.expected_drives_of(profile));
@@ -28,9 +29,20 @@ pub fn of(layout: &Layout, profile: ProfileId) -> Survival {
         geometry: geometry.to_string(),
         domain: wanted.domain,
         drives: geometry.tolerance(),
-        nodes: (shape.nodes() > 1).then_some(survived.nodes),
-        zones: (shape.zones() > 1).then_some(survived.zones),
+        nodes: (shape.nodes() > 1).then_some(if wanted.domain >= FailureDomain::Node { survived.nodes } else { 0 }),
+        zones: (shape.zones() > 1 && (wanted.domain == FailureDomain::Zone || survived.zones == 0))
+            .then_some(survived.zones),
     }
+}
+
+/// The first profile with a stored failure domain whose stripes are narrower in `after`, or no longer survive that domain.
+pub fn first_narrowed(before: &Layout, after: &Layout) -> Option<SurvivalChange> {
+    let width = |layout: &Layout, id| {
+        layout.shape(layout.expected_drives_of(id)).fit(layout.scheme(id)).map(|it| it.geometry.k())
+    };
+    let (id, row) =
+        before.profiles().find(|(id, row)| row.domain.is_some() && width(after, *id) < width(before, *id))?;
+    Some(SurvivalChange { class: row.class.clone(), before: Some(of(before, id)), after: of(after, id) })
 }
 
 /// The failure domain that a profile keeps when its drives shrink to `remaining`.

@@ -176,8 +176,8 @@ impl Batch {
     }
 }
 
-/// Whether moving an extent would put shared data in a weaker geometry. That is never done, because another object may require
-/// its current redundancy. `geometry` is that of the extent's stripe, or `None` if the extent is inline.
+/// Whether moving an extent would put shared data in a weaker geometry or a smaller failure domain. That is never done, because
+/// another object may require its current redundancy. `geometry` is that of the extent's stripe, or `None` if it is inline.
 fn is_pinned(
     rows: &impl RowSource,
     extent: &ExtentRow,
@@ -189,11 +189,8 @@ fn is_pinned(
     if !is_shared {
         return Ok(false);
     }
-    let current = match geometry {
-        Some(geometry) => geometry,
-        None => ProfileRow::require(rows, &extent.profile)?.geometry,
-    };
-    Ok(target.geometry.tolerance() < current.tolerance())
+    let (from, to) = (ProfileRow::require(rows, &extent.profile)?, ProfileRow::require(rows, &target.profile)?);
+    Ok(target.geometry.tolerance() < geometry.unwrap_or(from.geometry).tolerance() || to.has_smaller_domain_than(&from))
 }
 
 impl RewriteContext {

@@ -224,8 +224,8 @@ impl Mover {
             (MoveReason::Adopt(_), _) => requested.or_else(|| choose(&usable)),
             // Any drive of the planned node spreads the stripe equally well.
             (MoveReason::Planned(Priority::Spread), Some(to)) => {
-                let is_equal = |drive| self.node(drive) == self.node(to) && usable(drive) && has_room(drive);
-                requested.filter(|&to| has_room(to)).or_else(|| choose(&is_equal)).filter(|&drive| is_within(drive))
+                let is_equal = |drive| self.node(drive) == self.node(to) && usable(drive);
+                requested.or_else(|| choose(&is_equal)).filter(|&drive| is_within(drive))
             }
             // Check the limit again, because an earlier move of the plan may have failed.
             (MoveReason::Planned(_), Some(_)) => requested.filter(|&to| is_within(to)),

@@ -19,17 +19,27 @@ use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
 
 use crate::plan::relocation::PositionMove;
-use crate::throttle::headroom::room_bytes;
+use crate::throttle::headroom::{room_bytes, spare_bytes};
 
 #[derive(Debug)]
 pub struct Spreader {
     layout: Arc<Layout>,
-    /// How many bytes repair may add to each active drive that is up.
-    room: BTreeMap<DriveId, u64>,
+    /// The active drives that are up.
+    space: BTreeMap<DriveId, FreeSpace>,
     is_one_node: bool,
     is_node_down: bool,
     /// Caches the limits that a new stripe would get on the drives with room.
     tightest: Mutex<BTreeMap<(ProfileId, Geometry), Option<Limits>>>,
+}
+
+/// How many bytes repair may add to a drive.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct FreeSpace {
+    /// Until the drive is nearly full. This limits re-encoding, and moves that no failure domain requires.
+    pub room_bytes: u64,
+    /// Until only the clients' margin is left. This limits the copies that a failure domain requires, because they take only the
+    /// space that the write would have taken with all nodes up.
+    pub spare_bytes: u64,
 }
 
 /// Why an exposed stripe can be neither copied nor re-encoded now.
@@ -43,25 +53,26 @@ pub enum Obstacle {
 }
 
 impl Spreader {
-    pub fn new(layout: Arc<Layout>, room: BTreeMap<DriveId, u64>) -> Self {
+    pub fn new(layout: Arc<Layout>, space: BTreeMap<DriveId, FreeSpace>) -> Self {
         let is_one_node = layout.shape(layout.expected_drives(None)).domains(FailureDomain::Node) <= 1;
-        let is_node_down = !layout.drives_of_absent_nodes(&room.keys().copied().collect()).is_empty();
-        Self { layout, room, is_one_node, is_node_down, tightest: Mutex::default() }
+        let is_node_down = !layout.drives_of_absent_nodes(&space.keys().copied().collect()).is_empty();
+        Self { layout, space, is_one_node, is_node_down, tightest: Mutex::default() }
     }
 
-    /// Takes the room from the last reports of the drives.
+    /// Takes the free space from the last reports of the drives.
     pub fn measure(layout: Arc<Layout>, drives: &Drives) -> Self {
-        let mut room = BTreeMap::new();
+        let mut space = BTreeMap::new();
         for drive in layout.active_drives().iter() {
             let Ok(store) = drives.get(drive) else { continue };
             let health = store.health();
             match &health.writable {
-                Ok(()) if health.total_bytes > 0 => room.insert(drive, room_bytes(&health)),
-                Err(fault) if fault.is_full() => room.insert(drive, 0),
+                Ok(()) if health.total_bytes > 0 => space
+                    .insert(drive, FreeSpace { room_bytes: room_bytes(&health), spare_bytes: spare_bytes(&health) }),
+                Err(fault) if fault.is_full() => space.insert(drive, FreeSpace::default()),
                 _ => None,
             };
         }
-        Self::new(layout, room)
+        Self::new(layout, space)
     }
 
     pub fn layout(&self) -> &Layout {
@@ -70,17 +81,29 @@ impl Spreader {
 
     /// The drives that may receive chunks of a profile, and have at least this much room.
     pub fn drives_with_room(&self, profile: ProfileId, bytes: u64) -> impl Iterator<Item = DriveId> {
-        self.room.keys().copied().filter(move |&drive| self.has_room(profile, drive, bytes))
+        self.space
+            .keys()
+            .copied()
+            .filter(move |&drive| self.space_for(profile, drive).is_some_and(|it| it.room_bytes >= bytes))
     }
 
     /// Whether the drive had any room when it was measured.
     pub(crate) fn had_room(&self, drive: DriveId) -> bool {
-        self.room.get(&drive).is_some_and(|&room| room > 0)
+        self.space.get(&drive).is_some_and(|space| space.room_bytes > 0)
     }
 
-    fn has_room(&self, profile: ProfileId, drive: DriveId, bytes: u64) -> bool {
+    /// `None` if the drive may not receive chunks of the profile.
+    fn space_for(&self, profile: ProfileId, drive: DriveId) -> Option<FreeSpace> {
         let is_in_class = self.layout.lacks_drives(profile) || self.layout.belongs(profile, drive);
-        is_in_class && self.room.get(&drive).is_some_and(|&room| room >= bytes)
+        self.space.get(&drive).copied().filter(|_| is_in_class)
+    }
+
+    fn has_room(&self, row: &StripeRow, drive: DriveId) -> bool {
+        self.space_for(row.profile(), drive).is_some_and(|it| it.room_bytes >= row.shape.chunk_bytes.into())
+    }
+
+    fn has_spare(&self, row: &StripeRow, drive: DriveId) -> bool {
+        self.space_for(row.profile(), drive).is_some_and(|it| it.spare_bytes >= row.shape.chunk_bytes.into())
     }
 
     fn survived(&self, geometry: Geometry, drives: &[DriveId]) -> Survived {
@@ -117,7 +140,8 @@ impl Spreader {
         let (parity, positions) = (row.shape.geometry.parity(), row.shape.geometry.positions());
         self.exposed_to(row).into_iter().find_map(|domain| {
             let zone = if domain == FailureDomain::Zone { parity } else { positions };
-            self.moves(stripe, row, Limits { zone, node: parity }, Survived::required_by(domain))
+            let limits = Limits { zone, node: parity };
+            self.moves(stripe, row, limits, Survived::required_by(domain), &|drive| self.has_spare(row, drive))
         })
     }
 
@@ -129,18 +153,26 @@ impl Spreader {
         let (profile, geometry) = (row.profile(), row.shape.geometry);
         let tightest = || self.layout.shape(self.drives_with_room(profile, 1)).limits(geometry);
         let limits = (*self.tightest.lock().entry((profile, geometry)).or_insert_with(tightest))?;
-        self.moves(stripe, row, limits, limits.survived(geometry)).filter(|moves| !moves.is_empty())
+        let moves = self.moves(stripe, row, limits, limits.survived(geometry), &|drive| self.has_room(row, drive));
+        moves.filter(|moves| !moves.is_empty())
     }
 
     /// Moves chunks out of the domains that exceed the `limits`, until the stripe survives the `goal`.
-    fn moves(&self, stripe: StripeId, row: &StripeRow, limits: Limits, goal: Survived) -> Option<Vec<PositionMove>> {
+    fn moves(
+        &self,
+        stripe: StripeId,
+        row: &StripeRow,
+        limits: Limits,
+        goal: Survived,
+        has_space: &dyn Fn(DriveId) -> bool,
+    ) -> Option<Vec<PositionMove>> {
         let geometry = row.shape.geometry;
         let mut drives = drives_of(row);
         let mut moves: Vec<PositionMove> = Vec::new();
         while !self.survived(geometry, &drives).is_at_least(goal) {
             let unmoved = (0..drives.len() as u8).filter(|&position| moves.iter().all(|it| it.position != position));
             let mut steps = unmoved.filter_map(|position| {
-                let to = self.target(stripe, row, &drives, position, limits)?;
+                let to = self.target(stripe, row, &drives, position, limits, has_space)?;
                 let mut after = drives.clone();
                 after[usize::from(position)] = to;
                 let is_safe = self.survived(geometry, &after).is_at_least(self.survived(geometry, &drives));
@@ -165,6 +197,7 @@ impl Spreader {
         drives: &[DriveId],
         position: u8,
         limits: Limits,
+        has_space: &dyn Fn(DriveId) -> bool,
     ) -> Option<DriveId> {
         let geometry = row.shape.geometry;
         let others: Vec<(u8, DriveId)> = (0..).zip(drives.iter().copied()).filter(|(at, _)| *at != position).collect();
@@ -183,7 +216,7 @@ impl Spreader {
         if is_within(drives[usize::from(position)]) {
             return None;
         }
-        let is_eligible = |drive| self.has_room(row.profile(), drive, row.shape.chunk_bytes.into()) && is_within(drive);
+        let is_eligible = |drive| has_space(drive) && is_within(drive);
         self.layout.ring().next(stripe, geometry, position, &others, &is_eligible)
     }
 
@@ -192,15 +225,20 @@ impl Spreader {
         self.fit_on_drives_with_room(row, &self.exposed_to(row))
     }
 
-    /// If a stripe has a chunk on a draining drive, and would exceed its limit on the remaining drives: the scheme in which to
-    /// re-encode it.
+    /// If a stripe has a chunk on a draining drive, and would exceed its limit on the remaining drives that have space: the
+    /// scheme in which to re-encode it.
     pub fn narrowed_for_drain(&self, row: &StripeRow) -> Option<Scheme> {
         let domain = self.layout.scheme(row.profile()).domain;
         if domain == FailureDomain::Drive || !row.positions.iter().any(|placed| self.layout.is_draining(placed.drive)) {
             return None;
         }
-        let remaining = self.layout.shape(self.layout.expected_drives_of(row.profile()));
-        if remaining.holds(Scheme { geometry: row.shape.geometry, domain }) {
+        let mut remaining = self.layout.expected_drives_of(row.profile());
+        // A drive that does not respond counts, because the drain can wait for it.
+        remaining.retain(|&drive| {
+            let is_full = self.space.contains_key(&drive) && !self.has_spare(row, drive);
+            !is_full || row.positions.iter().any(|placed| placed.drive == drive)
+        });
+        if self.layout.shape(remaining).holds(Scheme { geometry: row.shape.geometry, domain }) {
             return None;
         }
         self.fit_on_drives_with_room(row, &[domain]).ok()

@@ -29,7 +29,7 @@ pub(crate) fn spare_bytes(health: &DriveHealth) -> u64 {
     health.available_bytes.saturating_sub(margin_bytes(health))
 }
 
-/// How much a drive may receive for the sake of a failure domain. Such work also stops before the drive is nearly full.
+/// The part of the spare bytes that a drive can receive before it is nearly full.
 pub(crate) fn room_bytes(health: &DriveHealth) -> u64 {
     spare_bytes(health).min(health.bytes_until_nearly_full())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_core::units::KIB;
-use cairn_core::{DriveId, NodeId, ObjectKey};
+use cairn_core::{DriveId, FailureDomain, NodeId, ObjectKey};
 use cairn_metadata::query::{self, LocatedPlace, VersionEntry, VersionRequest};
 use cairn_placement::{BlockSize, PendingExtent, PlaceError};
 use cairn_repair::RepairConfig;
@@ -312,9 +312,27 @@ async fn put_with_manifest(cluster: &mut TestCluster, name: &str) {
 }
 
 #[test]
-fn shared_data_does_not_move_to_a_weaker_class() {
+fn shared_data_does_not_move_to_a_class_with_less_parity() {
+    shared_data_stays("5+1", FailureDomain::Node);
+}
+
+#[test]
+fn shared_data_does_not_move_to_a_class_with_a_smaller_failure_domain() {
+    shared_data_stays("4+2", FailureDomain::Drive);
+}
+
+/// STANDARD is 4+2 and survives a node. COLD has this geometry and this failure domain.
+fn shared_data_stays(cold: &str, domain: FailureDomain) {
     run(async |cluster| {
-        tiers(cluster, "5+1").await;
+        tiers(cluster, cold).await;
+        for (id, class, geometry, domain) in
+            [(ProfileId::STANDARD, "STANDARD", "4+2", FailureDomain::Node), (COLD, "COLD", cold, domain)]
+        {
+            let (class, geometry, domain) = (class.into(), geometry.parse().unwrap(), Some(domain));
+            let change =
+                ProfileChange::Put { id, class, geometry, from: Some(geometry), allow_lower_redundancy: true, domain };
+            propose(cluster, Operation::Profile(change)).await;
+        }
         cluster.put(BlockSize::Small, &[("old/alone", KIB), ("old/ranges", KIB)]).await;
         put_with_manifest(cluster, "old/manifest").await;
         let (bucket, session) = (cluster.bucket, cluster.client.begin_write().id().session);

@@ -49,8 +49,8 @@ pub fn print_before_confirmation(change: &GeometryChange) {
     if change.obstacle.is_some() {
         output::notice(with_connection(&format!(
             "warning: changing the profile regardless cannot re-encode all data, and new writes may be refused. To undo the \
-             change, run `cairn profile set-default {}`",
-            change.from.geometry
+             change, run `{}`",
+            change.from.command()
         )));
     }
 }
@@ -60,7 +60,7 @@ fn render(change: &GeometryChange) -> String {
     for (when, effect) in [("now", &change.from), ("afterwards", &change.to)] {
         table.row(&[
             when,
-            &effect.geometry,
+            &safety::written_geometry(&effect.geometry, effect.survival.as_ref()),
             &counted(effect.drives, "drive"),
             &safety::profile_tolerance(effect.survives, effect.survival.as_ref()),
             &bytes(effect.usable_bytes),
@@ -106,9 +106,7 @@ pub async fn offer(client: &Client, args: &OfferArgs, json: bool) -> anyhow::Res
     if !may_proceed || output::confirm(args.yes, &prompt).is_err() {
         // Without a terminal, the suggested command cannot prompt either, so it needs `--yes`.
         let yes = if may_proceed { "" } else { " --yes" };
-        print(&format!(
-            "The profile was not changed. To change it, run `cairn profile set-default {geometry} --wait{yes}`."
-        ));
+        print(&format!("The profile was not changed. To change it, run `{} --wait{yes}`.", change.to.command()));
         return Ok(Offer { better_profile: Some(change), profile_changed: false });
     }
     client.call(endpoints::PUT_PROFILE, &PutProfileRequest::standard(&geometry)).await?;

@@ -162,6 +162,7 @@ fn example(document: &Value, name: &str, schema: &Value, with_optional: bool) ->
             "target" => "remote".into(),
             "class" => "STANDARD".into(),
             "geometry" => "1+0".into(),
+            "domain" => "drive".into(),
             "after" | "cursor" => "1".into(),
             _ => "first".to_owned(),
         }),

@@ -54,7 +54,7 @@ pub struct Survival {
     pub drives: usize,
     /// How many nodes can fail; null if there is only one.
     pub nodes: Option<usize>,
-    /// How many zones can fail; null if there is only one.
+    /// How many zones can fail; null if there is only one, or if the profile may survive one without ensuring that.
     pub zones: Option<usize>,
 }
 
@@ -256,6 +256,16 @@ pub struct GeometryEffect {
     pub survival: Option<Survival>,
     /// How many more bytes of objects fit, after garbage collection.
     pub usable_bytes: u64,
+}
+
+impl GeometryEffect {
+    /// The command that gives STANDARD this geometry and, in a cluster, this failure domain.
+    pub fn command(&self) -> String {
+        match self.survival.as_ref().filter(|survival| survival.nodes.is_some()) {
+            Some(survival) => format!("cairn profile set-default {} --survives {}", self.geometry, survival.domain),
+            None => format!("cairn profile set-default {}", self.geometry),
+        }
+    }
 }
 
 /// Decides whether a bucket may use remote storage classes.

@@ -39,6 +39,16 @@ pub fn add_command(status: &ClusterStatus, drive: &Drive) -> String {
     format!("`cairn drive add DIR{}` (DIR is an empty directory on a new disk)", node_option(status, drive))
 }
 
+/// The command that adds a new drive to the node with the least free space.
+pub fn add_to_fullest_node(status: &ClusterStatus) -> String {
+    let free_on_its_node = |drive: &&Drive| {
+        let of_node = status.drives.iter().filter(|other| other.node == drive.node);
+        of_node.filter_map(|other| other.available_bytes).fold(0, u64::saturating_add)
+    };
+    let active = status.drives.iter().filter(|drive| drive.state == DriveState::Active);
+    active.min_by_key(free_on_its_node).map_or(ADD_DRIVE.to_owned(), |drive| add_command(status, drive))
+}
+
 pub fn replace_command(status: &ClusterStatus, drive: &Drive) -> String {
     let (node, drive) = (node_option(status, drive), drive_argument(status, drive));
     format!("`cairn drive replace {drive} DIR{node}` (DIR is an empty directory on a new disk)")

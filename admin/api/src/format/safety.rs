@@ -115,6 +115,10 @@ pub fn sentence(status: &ClusterStatus) -> String {
         (SafetyLevel::Safe, _) => &format!("{subject}: any one drive can fail without loss"),
         (SafetyLevel::Unprotected, _) => &format!("Healthy, but {}", limitation(&verdict)),
         (SafetyLevel::Unknown, _) => "The redundancy of your data is being checked",
+        (SafetyLevel::Degraded, Some(drives)) if status.nodes.len() > 1 && verdict.data.nodes == Some(0) => &format!(
+            "Your data is not fully redundant: {} can fail without loss, but not a node",
+            counted(drives, "more drive")
+        ),
         (SafetyLevel::Degraded, Some(drives)) => {
             &format!("Your data is not fully redundant: {} can fail without loss", counted(drives, "more drive"))
         }
@@ -139,7 +143,7 @@ pub fn sentence(status: &ClusterStatus) -> String {
 }
 
 /// How many nodes both the data and the metadata survive. Until there is data, the STANDARD profile stands for it.
-fn nodes_survived(status: &ClusterStatus) -> usize {
+pub fn nodes_survived(status: &ClusterStatus) -> usize {
     let verdict = status.verdict();
     let of_standard = || status.classes.get("STANDARD")?.survival.as_ref()?.nodes;
     let data = verdict.data.nodes.map(usize::from).or_else(of_standard).unwrap_or(0);
@@ -166,6 +170,14 @@ pub fn profile_tolerance(drives: usize, survival: Option<&Survival>) -> String {
     }
 }
 
+/// A profile's geometry, and the narrower one in which a cluster writes it, if any.
+pub fn written_geometry(geometry: &str, survival: Option<&Survival>) -> String {
+    match survival.filter(|it| it.nodes.is_some() && it.geometry != geometry) {
+        Some(narrowed) => format!("{geometry}, written as {}", narrowed.geometry),
+        None => geometry.to_owned(),
+    }
+}
+
 /// What a profile may lose, as the rest of a sentence.
 fn profile_survival(survival: &Survival) -> String {
     match survival.drives {
@@ -183,18 +195,25 @@ pub fn change_lines(change: &SurvivalChange) -> Vec<String> {
     let mut lines = Vec::new();
     let describe = |it: &Survival| format!("{class} is written as {}, and {}", it.geometry, profile_survival(it));
     match before {
-        Some(before) if before == after => lines.push(format!("now and afterwards, {}", describe(after))),
+        Some(before) if before == after => lines.push(format!("before and afterwards, {}", describe(after))),
         Some(before) => {
-            lines.push(format!("now, {}", describe(before)));
+            lines.push(format!("before, {}", describe(before)));
             lines.push(format!("afterwards, {}", describe(after)));
+            if before.geometry != after.geometry {
+                lines.push(format!("all existing data of {class} may have to be re-encoded as {}", after.geometry));
+            }
         }
         None => lines.push(describe(after)),
     }
-    if let Some(domain) = change.lost_domain() {
-        let unit = if after.domain == FailureDomain::Drive { FailureDomain::Node } else { domain };
-        lines.push(format!("{class} WILL NO LONGER BE PROTECTED against the loss of a {unit}"));
-    }
+    lines.extend(lowering_warning(change));
     lines
+}
+
+/// The line of a plan that says that a profile gets a smaller failure domain.
+pub fn lowering_warning(change: &SurvivalChange) -> Option<String> {
+    let lost = change.lost_domain()?;
+    let unit = if change.after.domain == FailureDomain::Drive { FailureDomain::Node } else { lost };
+    Some(format!("{} WILL NO LONGER BE PROTECTED against the loss of a {unit}", change.class))
 }
 
 /// How many more drive failures something survives, as the rest of a sentence.

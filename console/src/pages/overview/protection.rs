@@ -5,7 +5,7 @@ use cairn_admin_api::api::backup::{EnableExternalRequest, S3Access};
 use cairn_admin_api::api::consumer::ConsumerKind;
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::api::verdict::{Protection, SafetyLevel};
+use cairn_admin_api::api::verdict::{FindingKind, Protection, SafetyLevel};
 use cairn_admin_api::format::{backup, counted, duration, safety};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Entropy as _;
@@ -53,11 +53,27 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
     let window =
         external.filter(|it| !backup::needs_action(it)).and_then(|it| it.window_seconds).filter(|seconds| *seconds > 0);
     let tone = if verdict.level == SafetyLevel::Safe { Tone::Good } else { Tone::Warning };
+    let has_promise = verdict.findings.iter().all(|finding| finding.kind != FindingKind::NoNodeSurvived);
+    let lacks_only_nodes = !has_promise
+        && verdict.findings.iter().all(|it| it.kind == FindingKind::NoNodeSurvived || it.level == SafetyLevel::Safe);
+    let nodes = if has_promise { safety::nodes_survived(status) } else { 0 };
     let rows = html! {
+        @if status.nodes.len() > 1 {
+            tr {
+                td { "The loss of a node" }
+                td { (badge(nodes > 0, false)) }
+                td {
+                    @if nodes > 0 { "The data and the metadata survive the loss of any " (counted(nodes, "node")) "." }
+                    @else { "The data or the metadata may need every node." }
+                }
+            }
+        }
         tr {
             td { "The loss of a drive" }
             @if safety::standard_tolerance(status) == Some(0) {
                 td { (badge(false, false)) } td { "The data has no redundancy." }
+            } @else if lacks_only_nodes {
+                td { (badge(true, false)) } td { "Erasure coding " (status.standard) "." }
             } @else {
                 td { (ui::badge(tone, safety::label(verdict.level))) } td { "Erasure coding " (status.standard) "." }
             }

@@ -84,7 +84,7 @@ fn weakens(context: &Context, candidate: &Candidate<'_>, profile: ProfileId) -> 
     // `query::profiles` omits remote classes, so a pending move to one is ignored here. The state machine detects that race
     // itself.
     let profiles = query::profiles(&rows)?;
-    let required = profiles.iter().find(|(id, _)| *id == profile).map(|(_, row)| row.geometry.tolerance());
+    let Some((_, required)) = profiles.iter().find(|(id, _)| *id == profile) else { return Ok(false) };
     let mut targets = profiles.iter().filter(|(id, row)| change == Some(*id) || classes.contains(&row.class.as_str()));
-    Ok(targets.any(|(_, row)| Some(row.geometry.tolerance()) < required))
+    Ok(targets.any(|(_, row)| row.is_weaker_than(required)))
 }

@@ -257,9 +257,9 @@ pub(crate) fn validate_bucket_profile(
     if config.reencoded {
         return Err(malformed("the re-encoded flag cannot be set directly"));
     }
-    let requested = must_exist(rows, config.profile)?;
-    let standard = must_exist(rows, ProfileId::STANDARD)?;
-    if requested.tolerance() >= standard.tolerance() {
+    let requested = rows.get::<ProfileRow>(&config.profile)?.ok_or_else(|| unknown("profile"))?;
+    let standard = rows.get::<ProfileRow>(&ProfileId::STANDARD)?.ok_or_else(|| unknown("profile"))?;
+    if !requested.is_weaker_than(&standard) {
         return Ok(());
     }
     if rows.require::<BucketRow>(&bucket)?.lock.is_some() {

@@ -90,14 +90,24 @@ impl ProfileRow {
         self.remote == Some(true)
     }
 
-    /// Whether a bucket with Object Lock may use this profile: it must tolerate as many losses as STANDARD or, if it is remote,
+    /// Whether this profile tolerates fewer drive failures than `other`, or has a smaller failure domain.
+    pub fn is_weaker_than(&self, other: &Self) -> bool {
+        self.geometry.tolerance() < other.geometry.tolerance() || self.has_smaller_domain_than(other)
+    }
+
+    /// Always false before state machine version 14, which introduced failure domains.
+    pub fn has_smaller_domain_than(&self, other: &Self) -> bool {
+        self.domain.zip(other.domain).is_some_and(|(own, other)| own < other)
+    }
+
+    /// Whether a bucket with Object Lock may use this profile: it must be no weaker than STANDARD or, if it is remote,
     /// the external backup must be locked.
     pub fn suits_object_lock(&self, rows: &(impl RowSource + ?Sized)) -> Result<bool, RowError> {
         if self.is_remote() {
             return Ok(BackupRow::of(rows, BackupTarget::External)?.is_locked());
         }
         let standard = Self::get(rows, &ProfileId::STANDARD)?;
-        Ok(standard.is_none_or(|standard| self.geometry.tolerance() >= standard.geometry.tolerance()))
+        Ok(standard.is_none_or(|standard| !self.is_weaker_than(&standard)))
     }
 }
 

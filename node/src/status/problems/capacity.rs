@@ -4,7 +4,7 @@ use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity, Subject};
 use cairn_admin_api::api::profile::ClassUsage;
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness, HolderKind, SpaceHolder};
-use cairn_admin_api::format::advice::ADD_DRIVE;
+use cairn_admin_api::format::advice::{ADD_DRIVE, add_to_fullest_node};
 use cairn_admin_api::format::{bytes, capacity, counted, duration, shell};
 use cairn_core::Geometry;
 
@@ -134,7 +134,13 @@ fn step(status: &ClusterStatus) -> String {
         });
     }
     let stripe_width = status.standard.parse::<Geometry>().map_or(usize::MAX, Geometry::positions);
-    if capacity.drives.len() > stripe_width && capacity.drives.iter().any(|drive| drive.state == Fullness::Normal) {
+    let has_room = status.classes.get("STANDARD").is_some_and(|usage| usage.has_room);
+    if !has_room && capacity::stranded_bytes(status).is_some() && capacity::stranded_advice(status).is_some() {
+        // A rebalance would not help, because the limit of the failure domain keeps the chunks off the drives that have room.
+        steps.push(format!("The free space is on too few nodes. To use it, run {}.", add_to_fullest_node(status)));
+    } else if capacity.drives.len() > stripe_width
+        && capacity.drives.iter().any(|drive| drive.state == Fullness::Normal)
+    {
         steps.push("Other drives have room, so first run `cairn rebalance apply`. If it finds the data balanced already, go on to the next step.".to_owned());
         if !capacity.full_nodes.is_empty()
             && let Some(full) = capacity.drives.iter().filter(|it| it.state == Fullness::Full).min_by_key(|it| &it.name)

@@ -137,8 +137,13 @@ fn step_for_lost(status: &ClusterStatus, drive: &Drive) -> String {
     if drive.replaced || !is_idle || status.data.stripes_to_reencode == 0 {
         return repair_step(status);
     }
+    let is_whole_node = status.drives.iter().all(|it| it.node != drive.node || it.state == DriveState::Lost);
+    let returned = match is_whole_node && drive.problem.is_none() && !status.is_standalone() {
+        true => "If its node has just returned, wait a minute, and check the status again. ",
+        false => "",
+    };
     format!(
-        "Too few drives remain to rebuild the widest stripes: replace the lost one with {}. Otherwise they are re-encoded later.",
+        "{returned}Too few drives remain to rebuild the widest stripes: replace the lost one with {}. Otherwise they are re-encoded later.",
         replace_command(status, drive)
     )
 }

@@ -4,9 +4,10 @@ use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{Degraded, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyMargin};
-use cairn_admin_api::format::advice::ADD_DRIVE;
+use cairn_admin_api::format::advice::{ADD_DRIVE, add_to_fullest_node};
 use cairn_admin_api::format::{bytes, jobs};
 use cairn_core::{FailureDomain, Scheme};
+use cairn_state_machine::batch::RELEASE_0_5_VERSION;
 use cairn_state_machine::rows::profile::ProfileId;
 
 use super::{Findings, Observations, ProfileFacts};
@@ -61,32 +62,34 @@ fn remedy(status: &ClusterStatus, ProfileFacts { class, scheme, shape }: &Profil
             command(class, Scheme { domain: lower, ..*scheme })
         );
     }
+    let apply =
+        format!("`cairn profile apply BUCKET {class}` (BUCKET is each one in `cairn bucket ls` that uses {class})");
     if exposed.classes_lacking_domains.contains(class) {
         return format!(
-            "It has more parity than the profile, and too few {domain}s have drives for that. Add drives or a {domain}, or \
-             re-encode it with `cairn profile apply BUCKET {class}` (BUCKET is each one in `cairn bucket ls`)."
+            "The data has more parity than the profile, and too few {domain}s have drives for that. Add drives or a {domain}, or \
+             re-encode it with {apply}."
         );
     }
     if status.repair.paused {
-        return "Repair spreads it after `cairn repair resume`.".to_owned();
+        return "Repair spreads the data after `cairn repair resume`.".to_owned();
     }
     if exposed.classes_needing_consent.contains(class) {
+        let start = if status.upgrade.version < RELEASE_0_5_VERSION { apply } else { command(class, *scheme) };
         return format!(
-            "It must be re-encoded into narrower stripes, which take more space. After `cairn upgrade finalize`, start that with {}.",
-            command(class, *scheme)
+            "The data must be re-encoded into narrower stripes, which take more space. Start that with {start}."
         );
     }
     if exposed.bytes_without_room > 0 {
         return format!(
-            "The {domain}s with too few of its chunks lack about {} below their warning level. Delete objects, or run {ADD_DRIVE} \
-             on the {domain} with the least free space.",
-            bytes(exposed.bytes_without_room)
+            "About {} must move to other {domain}s, but their drives are too full. Delete objects, or run {}.",
+            bytes(exposed.bytes_without_room),
+            add_to_fullest_node(status)
         );
     }
     let active = |kind| jobs::active(&status.repair.jobs).find(|job| job.kind == kind);
     match active(RepairJobKind::Rebalance).or_else(|| active(RepairJobKind::Recode)) {
-        Some(job) => format!("Wait for repair to spread it ({}).", jobs::summary(job)),
-        None => "Repair spreads it after its next scan, which `cairn repair run` starts now.".to_owned(),
+        Some(job) => format!("Wait for repair to spread the data ({}).", jobs::summary(job)),
+        None => "Repair spreads the data after its next scan, which `cairn repair run` starts now.".to_owned(),
     }
 }
 
@@ -98,12 +101,15 @@ pub(super) fn check_profiles(seen: &Observations<'_>, metadata: SafetyMargin, fi
         let ProfileFacts { class, scheme, shape } = profile;
         if scheme.domain == FailureDomain::Drive {
             // A profile without parity has a finding of its own.
-            if scheme.geometry.tolerance() > 0
-                && seen.status.nodes.len() >= NODES_MIN
-                && let Some(better) = shape.surviving_a_node(scheme.geometry)
-            {
-                let message = format!("{class} is {} for drives, so the loss of a node can lose data", scheme.geometry);
-                let remedy = format!("Run {}.", command(class, better));
+            if scheme.geometry.tolerance() > 0 && seen.status.nodes.len() >= NODES_MIN {
+                let message = format!(
+                    "{class} ({}) has the failure domain drive, so nothing ensures that its data survives the loss of a node",
+                    scheme.geometry
+                );
+                let remedy = match shape.surviving_a_node(scheme.geometry) {
+                    Some(better) => format!("Run {}.", command(class, better)),
+                    None => "All drives that it may use are on one node. Add drives for it on other nodes, and check the status again.".to_owned(),
+                };
                 findings.add_with_remedy(FindingKind::NoNodeSurvived, Unprotected, message, remedy);
             }
         } else if *id == ProfileId::STANDARD && !shape.stays_writable(*scheme) {

@@ -340,9 +340,13 @@ fn exposed_data_is_reported_with_what_it_waits_for() {
     assert!(next(|_| {}).contains("after its next scan"));
     assert!(next(|status| status.repair.paused = true).contains("cairn repair resume"));
     assert!(next(|status| status.data.exposed.bytes_without_room = 3 << 30).contains("3.0 GiB"));
-    let needs_consent =
-        |status: &mut ClusterStatus| status.data.exposed.classes_needing_consent = vec!["STANDARD".into()];
-    assert!(next(needs_consent).contains("set-default 4+2 --survives node"));
+    for (version, command) in [(13, "profile apply BUCKET STANDARD"), (14, "set-default 4+2 --survives node")] {
+        let needs_consent = |status: &mut ClusterStatus| {
+            status.upgrade.version = version;
+            status.data.exposed.classes_needing_consent = vec!["STANDARD".into()];
+        };
+        assert!(problems_of(needs_consent, expose)[0].next.contains(command), "{version}");
+    }
 }
 
 #[test]
@@ -350,6 +354,8 @@ fn profile_for_drives_is_unprotected_and_names_a_better_one() {
     let found = verdict(|_| {}, |seen| seen.profiles = standard("10+2", FailureDomain::Drive, &[4, 4, 2]));
     assert_eq!(found.level, Unprotected);
     assert!(found.findings[0].remedy.as_ref().unwrap().contains("set-default 4+2"), "{found:?}");
+    let on_one_node = verdict(|_| {}, |seen| seen.profiles = standard("4+2", FailureDomain::Drive, &[6, 0, 0]));
+    assert_eq!(on_one_node.level, Unprotected);
 }
 
 #[test]

@@ -175,6 +175,27 @@ fn upgrade_stores_the_domain_that_each_profile_survives_and_changes_no_geometry(
 }
 
 #[test]
+fn bucket_needs_confirmation_for_a_profile_with_a_smaller_failure_domain() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    let geometry = harness.get::<ProfileRow>(&ProfileId::STANDARD).unwrap().geometry;
+    let profiles = [
+        (ProfileId::STANDARD, "STANDARD", Some(geometry), FailureDomain::Node),
+        (NARROW, "NARROW", None, FailureDomain::Drive),
+    ];
+    for (id, class, from, domain) in profiles {
+        let (class, domain) = (class.into(), Some(domain));
+        let change = ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy: true, domain };
+        assert_eq!(harness.one(GATEWAY, Operation::Profile(change)), Outcome::Done);
+    }
+    let assign = |allow_lower_redundancy| Operation::PutBucketConfig {
+        id: bucket,
+        config: BucketConfig::Profile(BucketProfile { profile: NARROW, reencoded: false, allow_lower_redundancy }),
+    };
+    assert!(is_malformed(&harness.one(GATEWAY, assign(false))));
+    assert_eq!(harness.one(GATEWAY, assign(true)), Outcome::Done);
+}
+
+#[test]
 fn smaller_failure_domain_needs_confirmation() {
     let (mut harness, _) = Harness::bootstrapped();
     let geometry = harness.get::<ProfileRow>(&ProfileId::STANDARD).unwrap().geometry;

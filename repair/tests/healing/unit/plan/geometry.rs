@@ -9,7 +9,7 @@ use cairn_core::{DriveId, Geometry, LogIndex, NodeId, SessionId, StripeShape, Wa
 use cairn_placement::Layout;
 use cairn_repair::RepairConfig;
 use cairn_repair::plan::geometry::{GeometryPolicy, ReshapeTarget, StripeAction};
-use cairn_repair::plan::spread::Spreader;
+use cairn_repair::plan::spread::{FreeSpace, Spreader};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
@@ -47,7 +47,7 @@ fn policy_with(
     for (id, class, geometry) in [(ProfileId::STANDARD, "STANDARD", standard), (NARROW, "NARROW", "2+2")] {
         rows.0.insert(ProfileRow::key(&id), ProfileRow::new(class, geometry.parse().unwrap()).encode());
     }
-    let room = drives.keys().map(|&drive| (drive, u64::MAX)).collect();
+    let room = drives.keys().map(|&drive| (drive, FreeSpace { room_bytes: u64::MAX, spare_bytes: u64::MAX })).collect();
     GeometryPolicy::new(
         Spreader::new(Arc::new(Layout::read(&rows).unwrap()), room),
         &drives,

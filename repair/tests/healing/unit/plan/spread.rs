@@ -12,7 +12,7 @@ use cairn_placement::Layout;
 use cairn_repair::RepairConfig;
 use cairn_repair::plan::geometry::{Exposure, GeometryPolicy, ReshapeTarget, StripeAction};
 use cairn_repair::plan::relocation::PositionMove;
-use cairn_repair::plan::spread::{Obstacle, Spreader};
+use cairn_repair::plan::spread::{FreeSpace, Obstacle, Spreader};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
@@ -26,6 +26,7 @@ struct Cluster {
     profile: ProfileRow,
     drives: BTreeMap<DriveId, DriveRow>,
     full_node: Option<u64>,
+    is_nearly_full: bool,
 }
 
 impl Cluster {
@@ -37,7 +38,12 @@ impl Cluster {
             drives
                 .insert(drive, DriveRow { node, weight: 1, state, since, changed, label: String::new(), class: None });
         }
-        Self { profile: ProfileRow { domain: Some(FailureDomain::Node), ..profile }, drives, full_node: None }
+        Self {
+            profile: ProfileRow { domain: Some(FailureDomain::Node), ..profile },
+            drives,
+            full_node: None,
+            is_nearly_full: false,
+        }
     }
 
     fn with_state(mut self, drives: std::ops::Range<u64>, state: DriveState) -> Self {
@@ -50,9 +56,12 @@ impl Cluster {
         rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), self.profile.encode());
         rows.0.extend(self.drives.iter().map(|(drive, row)| (DriveRow::key(drive), row.encode())));
         let layout = Layout::read(&rows).unwrap();
-        let room = |drive: DriveId| (drive, if Some(drive.0 / 100) == self.full_node { 0 } else { u64::MAX });
-        let room = layout.active_drives().iter().map(room).collect();
-        Spreader::new(Arc::new(layout), room)
+        let space = |drive: DriveId| {
+            let spare_bytes = if Some(drive.0 / 100) == self.full_node { 0 } else { u64::MAX };
+            (drive, FreeSpace { spare_bytes, room_bytes: if self.is_nearly_full { 0 } else { spare_bytes } })
+        };
+        let space = layout.active_drives().iter().map(space).collect();
+        Spreader::new(Arc::new(layout), space)
     }
 
     fn policy(&self) -> GeometryPolicy {
@@ -140,6 +149,24 @@ fn full_node_gets_time_to_free_its_obsolete_chunks_before_stripes_are_narrowed()
     assert_eq!(cluster.decide(&stripe("4+2", on(&[3, 3]))), (Exposure::Reencode(for_nodes("2+2")), later));
     let two_servers = Cluster { full_node: Some(1), ..Cluster::new("1+1", &[2, 2]) };
     assert_eq!(two_servers.decide(&stripe("1+1", on(&[2]))).0, Exposure::Blocked(Obstacle::Space));
+}
+
+#[test]
+fn nearly_full_drives_receive_only_the_copies_that_the_domain_requires() {
+    let nearly_full = |geometry, nodes| Cluster { is_nearly_full: true, ..Cluster::new(geometry, nodes) };
+    assert_eq!(nearly_full("4+2", &[3, 3, 3]).decide(&stripe("4+2", on(&[3, 3]))).0, Exposure::Copy);
+    let too_wide = nearly_full("4+2", &[4, 4, 2]).decide(&stripe("6+3", on(&[4, 3, 2])));
+    assert_eq!(too_wide, (Exposure::Blocked(Obstacle::Space), StripeAction::Keep));
+    let spreader = nearly_full("4+2", &[2; 6]).spreader();
+    assert_eq!(spreader.optional_moves(STRIPE, &stripe("4+2", on(&[2, 1, 1, 1, 1]))), None);
+}
+
+#[test]
+fn drain_reencodes_a_stripe_only_if_the_other_drives_of_the_node_are_full() {
+    let cluster = Cluster::new("4+2", &[3, 3, 3]).with_state(200..201, DriveState::Draining);
+    let row = stripe("4+2", on(&[2, 2, 2]));
+    assert_eq!(cluster.decide(&row).1, StripeAction::Keep);
+    assert_eq!(Cluster { full_node: Some(2), ..cluster }.decide(&row).1, reshape("2+2"));
 }
 
 #[test]
