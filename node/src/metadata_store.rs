@@ -357,6 +357,9 @@ impl LogOpening<'_> {
         let applied = LogMarker::Applied.read(locked, member.member)?;
         let acknowledged_min =
             if accepts_loss { 0 } else { closed.filter(|_| member.bootstrapped).unwrap_or(0).max(recorded_end) };
+        // A member that only offers its log to a recovery must leave it as it is, and needs no witness.
+        let fails_over = !member.standalone && !member.allow_read_only;
+        let witness = locked.witness().filter(|_| member.standalone || fails_over);
         let default = Options::new(env.clock.clone());
         let options = Options {
             idle,
@@ -364,7 +367,8 @@ impl LogOpening<'_> {
             read_only: accepts_loss || is_halted,
             unwritable: dirs.iter().filter_map(|dir| Some((dir.identity().drive, dir.unwritable()?.clone()))).collect(),
             initialized: member.bootstrapped,
-            witness: locked.witness().map(|witness| witness.clone() as Arc<dyn Witness>),
+            witness: witness.map(|witness| witness.clone() as Arc<dyn Witness>),
+            fails_over,
             bypasses_witness: member.standalone && matches!(member.start_mode, StartMode::Restart),
             copies_wanted: copies,
             directives,

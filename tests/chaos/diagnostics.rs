@@ -15,6 +15,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::CAIRN;
+use crate::log_failover::witness;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -144,7 +145,7 @@ fn a_surviving_follower_reports_paused_voters_also_to_commands_on_their_machines
 }
 
 #[test]
-fn a_voter_with_a_missing_drive_counts_as_down() {
+fn a_voter_with_a_missing_drive_and_no_witness_counts_as_down() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
     testbed.form(&["one", "two", "three"], "/srv/disk-1 /srv/disk-2", &[]);
@@ -154,6 +155,7 @@ fn a_voter_with_a_missing_drive_counts_as_down() {
     testbed.kill("three");
     testbed.kill("two");
     fs::rename(testbed.path("two", "/srv/disk-2"), home.path().join("detached")).unwrap();
+    fs::remove_file(witness(&testbed.path("two", "/etc/cairn"))).unwrap();
     let log = home.path().join("two/log");
     testbed.launch("two", fs::File::create(&log).unwrap().into());
     wait_for(|| fs::read_to_string(&log).unwrap(), "missing or unmounted");

@@ -34,6 +34,7 @@ mod lifecycle;
 mod linearizability;
 mod load_balancer;
 mod log;
+mod log_failover;
 mod lost_drives;
 mod lost_writes;
 mod membership;

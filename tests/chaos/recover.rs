@@ -12,6 +12,7 @@ use cairn_node::config::credentials::Credentials;
 use cairn_node::config::state_dir::read_nodes;
 use serde_json::Value;
 
+use crate::log_failover::witness;
 use crate::{CAIRN, destroy};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -123,6 +124,8 @@ async fn recovery_copies_the_log_of_a_peer_that_has_lost_one_of_two_drives() {
     ["one", "two"].into_iter().for_each(|machine| testbed.kill(machine));
     for machine in ["one", "two"] {
         destroy(testbed.path(machine, "/srv/disk-2"));
+        // With its witness, the node would continue on the other drive.
+        fs::remove_file(witness(&testbed.path(machine, "/etc/cairn"))).unwrap();
         testbed.start_without_waiting(machine);
     }
     let recover = format!("cairn recover {CONFIG}");

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_harness::cluster::{Cluster, Node};
+use cairn_harness::cluster::Cluster;
 use cairn_harness::disks::{in_mount_namespace, mount, with_loop_devices};
 use cairn_harness::long_or_selected;
 use cairn_harness::server::{Launch, Server};
@@ -343,25 +343,46 @@ fn filesystem_that_has_not_replayed_its_journal_is_refused() {
     });
 }
 
+/// Restarts a node of a cluster with one of its two drives read-only, and then with both writable.
+fn restart_node_with_a_read_only_drive(home: &Path, has_witness: bool) {
+    let mut cluster = Cluster::start(CAIRN, home, 3);
+    let node = cluster.nodes().remove(2);
+    let entry = |status: &Value| {
+        let mut nodes = status["nodes"].as_array().into_iter().flatten();
+        nodes.find(|it| it["id"] == node.id).cloned().unwrap_or_default()
+    };
+    let drive = cluster.dir(&node).join("second");
+    fs::create_dir(&drive).unwrap();
+    assert_eq!(cluster.cli_on(&node, &["drive", "add", drive.to_str().unwrap()]).1, 0);
+    cluster.wait_until("the log is on both drives", TIMEOUT, |status| entry(status)["metadata"]["copies"] == 2);
+    let member = entry(&cluster.status())["member"].as_u64().unwrap();
+    for (script, wanted) in [(r#"mount --bind -o ro "$1" "$1""#, 1), (r#"umount "$1""#, 2)] {
+        cluster.kill(&cluster.nodes().into_iter().find(|it| it.id == node.id).unwrap());
+        shell(script, &drive);
+        if !has_witness {
+            fs::remove_file(home.join(format!("log-witness-{}.json", node.id))).unwrap();
+        }
+        cluster.restart(&node);
+        cluster.wait_until("the log has its copies", TIMEOUT, |status| entry(status)["metadata"]["copies"] == wanted);
+    }
+    if has_witness {
+        assert_eq!(entry(&cluster.status())["member"], member);
+    } else {
+        cluster.wait_until("it has a new member id", TIMEOUT, |status| entry(status)["member"].as_u64() > Some(member));
+    }
+}
+
 #[test]
 fn drive_that_was_read_only_while_its_node_rejoined_gets_the_log_again() {
     in_mount_namespace("rescue::drive_that_was_read_only_while_its_node_rejoined_gets_the_log_again", |home| {
-        let mut cluster = Cluster::start(CAIRN, home, 3);
-        let copies = |status: &Value, node: &Node| {
-            let mut nodes = status["nodes"].as_array().into_iter().flatten();
-            nodes.find(|it| it["id"] == node.id).and_then(|it| it["metadata"]["copies"].as_u64())
-        };
-        let node = cluster.nodes().remove(2);
-        let drive = cluster.dir(&node).join("second");
-        fs::create_dir(&drive).unwrap();
-        assert_eq!(cluster.cli_on(&node, &["drive", "add", drive.to_str().unwrap()]).1, 0);
-        cluster.wait_until("the log is on both drives", TIMEOUT, |status| copies(status, &node) == Some(2));
-        for (script, wanted) in [(r#"mount --bind -o ro "$1" "$1""#, 1), (r#"umount "$1""#, 2)] {
-            cluster.kill(&cluster.nodes().into_iter().find(|it| it.id == node.id).unwrap());
-            shell(script, &drive);
-            cluster.restart(&node);
-            cluster.wait_until("the log has its copies", TIMEOUT, |status| copies(status, &node) == Some(wanted));
-        }
+        restart_node_with_a_read_only_drive(home, false);
+    });
+}
+
+#[test]
+fn drive_that_was_read_only_while_its_node_continued_gets_the_log_again() {
+    in_mount_namespace("rescue::drive_that_was_read_only_while_its_node_continued_gets_the_log_again", |home| {
+        restart_node_with_a_read_only_drive(home, true);
     });
 }
 

@@ -84,21 +84,19 @@ async fn voter_survives_the_loss_of_one_drive() {
         model.verify(&cluster.s3(&node)).await;
     }
 
-    // One of two drives fails, so the log loses its quorum. The node rejoins automatically under a new member id.
+    // One of two drives fails, so the log loses its write quorum. It continues on the other, under the same member id.
     let before = member(&cluster, of_two);
     let drive = format!("drive-{}", of_two.number);
     let gateways: Vec<S3> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
     destroy(cluster.dir(of_two).join(&drive));
     let started = Instant::now();
-    cluster.wait_until("the node votes under a new member id", TIMEOUT, |status| {
-        let now = node_status(status, of_two);
-        status["metadata"]["voters"] == 3 && now["is_voter"] == true && now["member"].as_u64() > Some(before)
-    });
-    println!("of two drives one was lost: the node votes again after {:?}", started.elapsed());
+    cluster.wait_until("the log has one copy", TIMEOUT, |it| node_status(it, of_two)["metadata"]["copies"] == 1);
+    println!("of two drives one was lost: the log continues after {:?}", started.elapsed());
     assert!(cluster.nodes().contains(of_two), "the process must not have restarted");
     model.write_through(&gateways, &mut generator, 6, 20).await;
     add_drive(&cluster, of_two, Some(&drive), "third");
     cluster.wait_until("all is redundant", TIMEOUT, |status| status["fully_redundant"] == true);
+    assert_eq!(wait_for_vote(&cluster, "the node still votes", of_two, 3), before);
     for s3 in &gateways {
         model.verify(s3).await;
     }

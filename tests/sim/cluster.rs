@@ -7,6 +7,7 @@
 //!
 //! - [`machine`]: runs and restarts one node, using [`power`], [`clock`], [`disks`] and [`latency`]
 //! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
+//! - [`log_failover`]: logs that continue on one of two drives
 //! - [`storage_only`]: a cluster with storage-only nodes, and changes of roles
 //! - [`features`]: all features on the same objects, also with a [`key_service`]
 //! - [`sites`]: three distant zones; [`shapes`]: unequal nodes with many drives
@@ -29,6 +30,7 @@ mod identity;
 mod invariants;
 pub mod key_service;
 pub mod latency;
+pub mod log_failover;
 mod machine;
 mod model;
 mod notifications;

@@ -224,6 +224,11 @@ fn log_drives_fail_and_are_replaced() {
 }
 
 #[test]
+fn two_logs_continue_on_one_drive_each() {
+    Seeds { test: "two_logs_continue", default_count: 2, long_count: 300 }.run(cluster::log_failover::simulate);
+}
+
+#[test]
 fn cluster_keeps_acknowledged_writes() {
     Seeds { test: "cluster_keeps", default_count: 8, long_count: 5_000 }.run(cluster::simulate);
 }

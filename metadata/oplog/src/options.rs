@@ -59,6 +59,10 @@ pub struct Options {
     /// Set if the log has a witness file, but the caller opens it without that. The log is then opened read-only if a returning
     /// drive shows that acknowledged groups were lost.
     pub bypasses_witness: bool,
+    /// Set for a member of a cluster. Without a write quorum, the log then continues on the remaining drives if the witness shows
+    /// that to be safe, and is otherwise read-only. The witness rejects no drives, because such a failover leaves none behind that
+    /// could start by themselves.
+    pub fails_over: bool,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,
     /// The segment size while the log is small.
@@ -94,6 +98,7 @@ impl Options {
             unwritable: BTreeMap::new(),
             witness: None,
             bypasses_witness: false,
+            fails_over: false,
             segment_bytes: 64 * MIB,
             initial_segment_bytes: 16 * MIB,
             reserve_bytes: 0,

@@ -27,7 +27,7 @@ use crate::options::{LogDrive, Options};
 use crate::recover::{Decision, GroupCopy, KeptGroups, RecoveryParams, StartPlan, decide};
 use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
-use crate::witness::{LogState, Witness, WitnessRecord, check_proven_loss};
+use crate::witness::{LogState, Witness, WitnessRecord, check_proven_loss, failover};
 
 /// The most bytes of copied groups in one write.
 const COPY_BYTES_MAX: usize = 8 << 20;
@@ -109,7 +109,7 @@ fn decide_and_start(
             && let Some(base) = &base
             && let Some(last) = last_kept(&decision)
         {
-            match recovery.check_against_witness(base, last) {
+            match recovery.check_against_witness(base, last, options) {
                 Ok(is_witnessed) => recovery.is_witnessed = is_witnessed,
                 Err(rejection) => decision = Decision::Reject(rejection),
             }
@@ -124,6 +124,9 @@ fn decide_and_start(
             && !(options.directives.accept_loss && read_only)
         {
             decision = Decision::Reject(RecoveryRejection::DamagedStructure { drives });
+        }
+        if options.fails_over && !read_only {
+            decision = recovery.try_failover(decision, &params, witness);
         }
         match decision {
             Decision::Reject(rejection) => return Err(OpLogError::Rejected { rejection, failed: recovery.failed }),
@@ -220,13 +223,33 @@ impl Recovery {
     }
 
     /// Rejects a log that may lack acknowledged groups. Otherwise returns whether the witness confirms that the log ends at
-    /// `last`.
-    fn check_against_witness(&self, base: &EpochRecord, last: GroupNumber) -> Result<bool, RecoveryRejection> {
+    /// `last`. A log that [fails over](Options::fails_over) consults the record only for that.
+    fn check_against_witness(
+        &self,
+        base: &EpochRecord,
+        last: GroupNumber,
+        options: &Options,
+    ) -> Result<bool, RecoveryRejection> {
         check_proven_loss(&self.scans, base)?;
         match &self.record {
-            Some(record) => record.confirms(&self.scans, base, last),
-            None => Ok(false),
+            Some(record) if !options.fails_over => record.confirms(&self.scans, base, last),
+            _ => Ok(false),
         }
+    }
+
+    /// Replaces the decision for a read-only log with a start on the remaining drives, if the witness allows that.
+    fn try_failover(&self, decision: Decision, params: &RecoveryParams, witness: Option<&dyn Witness>) -> Decision {
+        let Decision::ReadOnly(log) = &decision else { return decision };
+        let missing = &log.missing;
+        if let Some(record) = &self.record
+            && witness.is_some_and(Witness::is_independent)
+            && let Some(plan) = failover::plan(&self.scans, params, log, record)
+        {
+            tracing::warn!(?missing, "the operation log has no write quorum; continuing on the remaining drives");
+            return Decision::Start(plan);
+        }
+        tracing::warn!(?missing, record = ?self.record, "the witness does not let the operation log continue on the remaining drives");
+        decision
     }
 
     /// If the log was rejected only because a drive's segment structure is damaged, clears that damage from the scans, so that

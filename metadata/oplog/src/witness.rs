@@ -12,6 +12,7 @@
 //! vote: it is synced on a write quorum of the previous epoch's drives, so a start on B would find it. Such an epoch is recorded
 //! only to show that the witness is up to date.
 
+pub(crate) mod failover;
 pub(crate) mod recorder;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,9 @@ pub trait Witness: Debug + Send + Sync {
     fn vote(&self, record: &WitnessRecord) -> io::Result<()>;
     /// Tries to replace the record. Unlike `vote`, it reports no failure.
     fn record(&self, record: &WitnessRecord);
+    /// Whether the record is valid, and does not share a disk with only some of the drives. Only such a witness can prove that
+    /// drives are current, whereas any valid witness can prove that they are stale.
+    fn is_independent(&self) -> bool;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,6 +111,12 @@ impl WitnessRecord {
         self.drives.contains(&drive) && had_quorum && self.state == LogState::Open && self.limit.is_some()
     }
 
+    /// Whether this is the latest record of a log that is in epoch `base` and ends at group `last`, and that end is intact.
+    fn is_current(&self, base: &EpochRecord, last: GroupNumber) -> bool {
+        let is_within_bounds = last >= self.acknowledged && self.limit.is_none_or(|limit| last <= limit);
+        base.id == self.epoch && is_within_bounds && self.state != LogState::Torn
+    }
+
     /// Whether this record confirms that the drives in `found` have the current log, given that their log is in epoch `base` and
     /// ends at group `last`. Fails if the record proves them out of date.
     pub(crate) fn confirms(
@@ -138,8 +148,7 @@ impl WitnessRecord {
             return Err(RecoveryRejection::Shortened { last });
         }
         let mut survivors = present.iter().filter(|drive| base.quorum.contains(**drive));
-        let is_current = self.state != LogState::Torn && self.limit.is_none_or(|limit| last <= limit);
-        Ok(is_complete && is_current && survivors.all(|drive| self.drives.contains(drive)))
+        Ok(self.is_current(base, last) && survivors.all(|drive| self.drives.contains(drive)))
     }
 }
 

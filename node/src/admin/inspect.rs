@@ -1,4 +1,4 @@
-//! Checks this node's key files and master keys once a minute, and whenever an operator asks for the status.
+//! Checks this node's key files, master keys and witness once a minute, and whenever an operator asks for the status.
 
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt as _;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::kms::{FileKey, KmsStatus, NodeKeys};
 use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity};
+use cairn_admin_api::format::counted;
 use cairn_admin_api::format::problem::{of_key_sources, of_key_usage};
 use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::bucket::BucketLedgerRow;
@@ -17,6 +18,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::api_error::Result;
 use crate::config::node::NodeConfig;
 use crate::config::permissions;
+use crate::drives::names::Names;
+use crate::drives::witness::WitnessProblem;
 use crate::inspection::Inspection;
 use crate::kms::{self, Kms, NodeRequest};
 use crate::status::{StatusService, node_check, nodes};
@@ -61,6 +64,7 @@ pub(super) async fn run(service: &StatusService, kms: &Arc<Kms>, config: &NodeCo
             due = Instant::now() + INTERVAL;
         }
         let mut inspection = Inspection { problems: unreachable_ports.clone(), ..Inspection::default() };
+        inspection.problems.extend(check_witness(service));
         if let Err(error) = inspect(service, kms, config, &mut scan, &mut inspection).await {
             tracing::debug!(%error, "cannot check the keys");
             inspection.is_incomplete = true;
@@ -131,6 +135,30 @@ fn check_device(state: &Path, drive: &Path) -> Option<Problem> {
     let next =
         "Stop the server, move that directory to a disk that holds no data, and name the new place with --state.";
     Some(Problem::new(ProblemKind::KeyFileExposed, Severity::Hint, message, next))
+}
+
+/// Reports a voter whose log would need the witness after a drive failure, if that witness is unusable (ADR 0190).
+fn check_witness(service: &StatusService) -> Option<Problem> {
+    let problem = service.local_drives.member_witness_problem()?;
+    // The witness is first written moments after the start, and this result would be shown for a minute.
+    if problem == WitnessProblem::NotWritten {
+        return None;
+    }
+    let status = service.node.status();
+    let is_voter = status.members.iter().any(|it| it.member == status.voter && it.is_voter);
+    let quorum = &status.log.epoch.quorum;
+    let failures = quorum.drive_set.len() + 1 - quorum.copies_len();
+    // `failures` drives cost the log its write quorum. A witness helps only if a copy of each entry survives that many.
+    if !is_voter || failures >= quorum.copies_len() {
+        return None;
+    }
+    let (cause, remedy) = problem.describe();
+    let cause = Names::read(&service.client.read_stale()).unwrap_or_default().replace_ids(&cause);
+    let message = format!(
+        "the loss of {} would end the node's vote until a quorum readmits it, because {cause}",
+        counted(failures, "drive")
+    );
+    Some(Problem::new(ProblemKind::NoWitness, Severity::Note, message, remedy))
 }
 
 async fn check_s3_ports(service: &StatusService) -> Vec<Problem> {

@@ -268,8 +268,14 @@ impl LocalDrives {
         }
     }
 
+    /// The problem of a standalone server's witness.
     pub fn witness_problem(&self) -> Option<WitnessProblem> {
-        self.witness.as_ref()?.problem()
+        self.witness.as_ref().filter(|witness| witness.is_standalone())?.problem()
+    }
+
+    /// The problem of a cluster node's witness.
+    pub fn member_witness_problem(&self) -> Option<WitnessProblem> {
+        self.witness.as_ref().filter(|witness| !witness.is_standalone())?.problem()
     }
 
     pub fn witness_warning(&self) -> Option<String> {

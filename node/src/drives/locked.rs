@@ -39,8 +39,7 @@ pub struct LockedDrives {
     moved: Vec<Arc<DriveDir>>,
     added: AddedDirs,
     metadata: Arc<MetadataDrives>,
-    /// Set only when a standalone server starts to serve. Offline commands use none, because they may run on copies of the
-    /// drives.
+    /// Set only when a server starts to serve. Offline commands use none, because they may run on copies of the drives.
     witness: Option<Arc<WitnessFile>>,
     read_only: Option<ReadOnlyMode>,
     unusable: Vec<UnusableDir>,
@@ -255,10 +254,13 @@ impl LockedDrives {
         }
     }
 
-    /// Adds a witness file in the state directory, unless there already is a witness.
+    /// Adds a standalone server's witness in the state directory, unless there already is a witness.
     pub fn with_witness(self, env: &Environment, watchdog: Option<Arc<Watchdog>>) -> Self {
         let Some(state_dir) = env.state_dir.as_ref().filter(|_| self.witness.is_none()) else { return self };
-        let witness = WitnessFile::new(env.files.clone(), state_dir).with_watchdog(watchdog);
+        self.with_witness_file(WitnessFile::new(env.files.clone(), state_dir).with_watchdog(watchdog))
+    }
+
+    pub fn with_witness_file(self, witness: WitnessFile) -> Self {
         self.log_dirs().iter().for_each(|dir| witness.add_drive(dir));
         Self { witness: Some(Arc::new(witness)), ..self }
     }

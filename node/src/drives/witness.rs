@@ -1,4 +1,4 @@
-//! A standalone server's witness: the file `log-witness.json` in its state directory (ADR 0115, `docs/formats/oplog.md`).
+//! The witness of a standalone server or a cluster node: a file in its state directory (ADRs 0115 and 0190, `docs/formats/oplog.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,7 +20,6 @@ use crate::config::state_dir::WITNESS_FILE;
 use crate::drives::report::{UNKNOWN_DISK, local_disk_names};
 use crate::drives::watchdog::Watchdog;
 
-const TEMPORARY_FILE: &str = "log-witness.json.new";
 const VERSION: u8 = 1;
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
@@ -110,6 +109,7 @@ impl WitnessProblem {
 pub struct WitnessFile {
     files: Arc<dyn FileSystem>,
     dir: PathBuf,
+    name: String,
     own_disks: Vec<String>,
     drive_disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
     /// A missing or invalid file is replaced only once the metadata has started, so that a refused start does not create one.
@@ -120,10 +120,12 @@ pub struct WitnessFile {
 }
 
 impl WitnessFile {
+    /// The witness of a standalone server.
     pub fn new(files: Arc<dyn FileSystem>, dir: &Path) -> Self {
         Self {
             files,
             dir: dir.to_owned(),
+            name: WITNESS_FILE.to_owned(),
             own_disks: local_disk_names(device::locate_directory(dir), dir),
             drive_disks: Mutex::default(),
             is_enabled: AtomicBool::new(false),
@@ -133,8 +135,21 @@ impl WitnessFile {
         }
     }
 
+    /// The witness of a cluster node. Its name contains the node's id, because nodes on one machine may share a state directory.
+    pub fn for_member(files: Arc<dyn FileSystem>, dir: &Path, node: NodeId) -> Self {
+        Self { name: format!("log-witness-{node}.json"), ..Self::new(files, dir) }
+    }
+
+    pub fn is_standalone(&self) -> bool {
+        self.name == WITNESS_FILE
+    }
+
     pub fn path(&self) -> PathBuf {
-        self.dir.join(WITNESS_FILE)
+        self.dir.join(&self.name)
+    }
+
+    fn temporary_path(&self) -> PathBuf {
+        self.dir.join(format!("{}.new", self.name))
     }
 
     /// Records which disks a drive is on. Call it before the drive can join the log.
@@ -152,12 +167,6 @@ impl WitnessFile {
             return Some(WitnessProblem::Unwritable(reason));
         }
         self.problem.lock().clone()
-    }
-
-    /// Whether the witness is valid, and does not share a disk with only some of the drives. Only such a witness can prove that
-    /// drives are current, whereas any valid witness can prove that they are stale.
-    pub fn is_independent(&self) -> bool {
-        self.load().is_ok_and(|contents| contents.independent)
     }
 
     /// The drives on which the server last ran. Empty if there is no valid witness file.
@@ -223,7 +232,7 @@ impl WitnessFile {
     }
 
     fn store(&self, record: &WitnessRecord) -> io::Result<()> {
-        let temporary = self.dir.join(TEMPORARY_FILE);
+        let temporary = self.temporary_path();
         self.remove_if_present(&temporary)?;
         let file = self.files.create(&temporary)?;
         let FileIdentity { inode, created, .. } = file.identity()?;
@@ -301,6 +310,10 @@ impl Witness for WitnessFile {
             watchdog.set_witness(self.problem().is_none().then(|| record.clone()));
         }
     }
+
+    fn is_independent(&self) -> bool {
+        self.load().is_ok_and(|contents| contents.independent)
+    }
 }
 
 #[cfg(test)]
@@ -359,7 +372,7 @@ mod tests {
         let witness = WitnessFile::new(RealFs::shared(), home.path());
         witness.enable();
         witness.record(&record(1));
-        std::fs::create_dir_all(home.path().join(TEMPORARY_FILE).join("obstacle")).unwrap();
+        std::fs::create_dir_all(witness.temporary_path().join("obstacle")).unwrap();
         witness.record(&record(2));
         assert!(matches!(witness.problem(), Some(WitnessProblem::Unwritable(_))));
         witness.vote(&record(2)).unwrap();

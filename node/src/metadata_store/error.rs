@@ -54,7 +54,9 @@ impl StoreError {
 
     /// Whether a member of a cluster must discard its log, and ask for a new member id.
     pub fn needs_readmission(&self) -> bool {
-        self.is_unusable() || self.has_only_foreign_logs()
+        // The witness votes only for a log that has no write quorum.
+        let has_failed_to_vote = matches!(self, Self::Log(OpLogError::Witness(_)));
+        self.is_unusable() || self.has_only_foreign_logs() || has_failed_to_vote
     }
 
     /// Whether a new log cannot be created although no drive has failed, because each holds the log of another member id. A disk

@@ -53,8 +53,8 @@ pub enum ConversionError {
     Unusable { path: PathBuf, reason: String },
     #[error("{} already belongs to a cluster node: start it with `cairn server --config FILE` (FILE is that node's configuration)", path.display())]
     Node { path: PathBuf },
-    /// The server has continued without this drive. A cluster node has no witness, so after the conversion it would not notice
-    /// that the drive is stale, or has writes that the others lack.
+    /// The server has continued without this drive. A cluster node does not read the server's witness, so after the conversion
+    /// it would not notice that the drive is stale.
     #[error(
         "the server has continued without {}: start the server once with all its drives, so that this one can rejoin. If it was \
          drained or replaced, leave it out",

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use cairn_core::{DriveId, EpochId, NodeId};
 use cairn_metadata::Client;
-use cairn_oplog::{DriveFailure, RecoveryDirectives};
+use cairn_oplog::{DriveFailure, RecoveryDirectives, Witness as _};
 use cairn_repair::scan::{drive_states, stripes_needing};
 use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};

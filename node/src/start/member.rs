@@ -40,6 +40,7 @@ use crate::drives::locked::{LockedDrives, retry_while_locked};
 use crate::drives::names::registered_nodes;
 use crate::drives::raft_identity::RaftIdentity;
 use crate::drives::topology;
+use crate::drives::witness::WitnessFile;
 use crate::environment::Environment;
 use crate::metadata_store::{MIN_PARITY, MetadataStore};
 use crate::peers::duplicate::{self, AlreadyRunning};
@@ -97,6 +98,8 @@ impl Roles {
 pub struct MemberOptions {
     pub dirs: Vec<PathBuf>,
     pub metadata_drives: MetadataDriveSettings,
+    /// The directory for the witness. Without one, a log that has lost its write quorum is discarded.
+    pub witness_dir: Option<PathBuf>,
     pub cluster: ClusterId,
     pub secret: ClusterSecret,
     pub peer_secrets: Arc<PeerSecretManager>,
@@ -143,7 +146,11 @@ impl NodeRuntime {
     ) -> anyhow::Result<Self> {
         let mut has_reopened = false;
         let (locked, identity, local_drives, peers, drives, mut store, joined) = loop {
-            let (locked, mut identity) = lock_drives(&env, &options).await?;
+            let (mut locked, mut identity) = lock_drives(&env, &options).await?;
+            if let Some(dir) = &options.witness_dir {
+                let witness = WitnessFile::for_member(env.files.clone(), dir, locked.node());
+                locked = locked.with_witness_file(witness);
+            }
             let (local_drives, mut peers) = open_drives_and_network(&env, &options, &locked, &identity).await?;
             let drives = local_drives.stores();
             let raft = RaftStart {
@@ -283,6 +290,9 @@ async fn finish_joining(
     let root_key = root_key::resolve(env, store, locked, sources, founder).await?;
     identity.mark_joined(locked)?;
     locked.mark_formed()?;
+    if let Some(witness) = locked.witness() {
+        witness.enable();
+    }
     let client =
         retry_while_unavailable(|| store.node.client(SessionKind::Gateway)).await.map_err(anyhow::Error::from)?;
     let notices = if options.roles.storage {

@@ -1,7 +1,7 @@
 //! Waits for a new member id on a node that cannot use its log, and meanwhile offers what it can read of that log to a recovery.
 //!
-//! For example, a voter that has lost one of two drives cannot write its log, but can still read all of it. That log may be the
-//! newest one in the cluster.
+//! For example, a voter that has lost one of two drives and has no witness cannot write its log, but can still read it. That log
+//! may be the newest one in the cluster.
 
 use std::time::Duration;
 

@@ -162,6 +162,7 @@ impl Server {
         let options = MemberOptions {
             dirs: vec![super::dir()],
             metadata_drives: Default::default(),
+            witness_dir: None,
             cluster: CLUSTER,
             peer_secrets: PeerSecretManager::new(&ClusterFile::new(CLUSTER, secret.clone()), None, entropy),
             secret,

@@ -63,6 +63,9 @@ pub const CLUSTER_SECRET: [u8; 32] = [7; 32];
 /// The mount point of each machine's first drive.
 pub const DRIVE: &str = "/drive";
 
+/// The mount point of the disk that holds the witness. The other files of a state directory are not simulated.
+const STATE: &str = "/state";
+
 #[derive(Debug)]
 pub struct SharedState {
     pub seed: u64,
@@ -157,10 +160,12 @@ impl Machine {
         off.cut();
         let seed = derive_seed(env.seed, "disk", [number as u64, 0]);
         let disk = FaultyFs::from_snapshot(seed, FaultPlan::default(), snapshot.unwrap_or_default());
+        let disks = Disks::default();
+        disks.mount(Path::new(STATE), derive_seed(env.seed, "state", [number as u64, 0]));
         Self {
             number,
             clock,
-            disks: Disks::default(),
+            disks,
             latency: Latency::new(derive_seed(env.seed, "latency", [number as u64, 0])),
             is_lost: Cell::new(false),
             has_small_buffers: Cell::new(false),
@@ -532,6 +537,7 @@ impl Machine {
         MemberOptions {
             dirs: self.drives.borrow().clone(),
             metadata_drives: MetadataDriveSettings { dirs: self.metadata_drives.borrow().clone(), cache_only: false },
+            witness_dir: Some(STATE.into()),
             cluster: ClusterId(0xCA18),
             secret: ClusterSecret::from_bytes(CLUSTER_SECRET),
             peer_secrets: PeerSecretManager::new(

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_core::DriveId;
@@ -32,6 +32,7 @@ struct MemoryWitness {
     stored: Mutex<Option<WitnessRecord>>,
     fault: Mutex<Fault>,
     writes: AtomicU64,
+    shares_disk: AtomicBool,
     /// A call of `record` hangs while this is locked.
     disk: tokio::sync::Mutex<()>,
 }
@@ -60,6 +61,10 @@ impl Witness for MemoryWitness {
         if *self.fault.lock() == Fault::None {
             *self.stored.lock() = Some(record.clone());
         }
+    }
+
+    fn is_independent(&self) -> bool {
+        !self.shares_disk.load(Ordering::Relaxed)
     }
 }
 
@@ -98,7 +103,13 @@ impl Machine {
         machine
     }
 
-    /// Starts as a standalone server does, writes, and crashes.
+    async fn member(seed: u64, drives: u8) -> Self {
+        let mut machine = Self::new(seed, drives).await;
+        machine.fixture.options.fails_over = true;
+        machine
+    }
+
+    /// Starts as a server does, writes, and crashes.
     async fn run(&mut self, present: &[u64]) -> Outcome {
         let outcome = self.start_and_write(present).await;
         for _ in 0..3 {
@@ -363,8 +374,45 @@ async fn older_copy_of_the_survivor_is_refused_beside_the_stale_drive() {
     assert!(matches!(opened, Err(OpLogError::Rejected { rejection: RecoveryRejection::Shortened { .. }, .. })));
 }
 
-async fn random_life(seed: u64) -> Vec<Outcome> {
+#[tokio::test]
+async fn only_one_drive_of_a_member_continues_after_a_crash_at_any_step() {
+    for step in 0.. {
+        let mut machine = Machine::member(step, 2).await;
+        machine.fixture.disk(1).power_off_after(step);
+        let interrupted = machine.run(&[1]).await;
+        let outcomes = [machine.run(&[2]).await, machine.run(&[1]).await];
+        assert!(outcomes.contains(&Outcome::Wrote) && outcomes.contains(&Outcome::Unconfirmed), "{step}: {outcomes:?}");
+        assert_eq!(machine.run(ALL).await, Outcome::Wrote, "step {step}");
+        assert_eq!(machine.run(&[2]).await, Outcome::Wrote, "step {step}: the drive has rejoined");
+        if interrupted == Outcome::Wrote {
+            assert_eq!(outcomes, [Outcome::Unconfirmed, Outcome::Wrote]);
+            break;
+        }
+    }
+}
+
+#[tokio::test]
+async fn member_does_not_fail_over_with_a_witness_that_shares_a_disk() {
+    let mut machine = Machine::member(1, 2).await;
+    machine.witness.shares_disk.store(true, Ordering::Relaxed);
+    assert_eq!(machine.run(&[1]).await, Outcome::Unconfirmed);
+}
+
+#[tokio::test]
+async fn stale_drive_of_a_member_is_not_confirmed_by_a_witness_from_before_the_lease() {
+    let mut machine = Machine::member(1, 2).await;
+    let (log, _) = machine.fixture.open().await.unwrap();
+    let snapshot = machine.record();
+    machine.write_many(&log, LEASE_GROUPS_MIN).await;
+    log.close().await.unwrap();
+    assert_eq!(machine.run(&[1]).await, Outcome::Wrote);
+    *machine.witness.stored.lock() = Some(snapshot);
+    assert_eq!(machine.run(&[2]).await, Outcome::Unconfirmed);
+}
+
+async fn random_life(seed: u64, is_member: bool) -> Vec<Outcome> {
     let mut machine = Machine::new(seed, if seed.is_multiple_of(2) { 2 } else { 4 }).await;
+    machine.fixture.options.fails_over = is_member;
     let mut outcomes = Vec::new();
     for _ in 0..10 {
         let fixture = &machine.fixture;
@@ -383,19 +431,29 @@ async fn random_life(seed: u64) -> Vec<Outcome> {
     outcomes
 }
 
-#[test]
-fn no_start_without_an_override_lacks_an_acknowledged_entry() {
+/// Runs a random life for each seed. Each of the `expected` outcomes must be common.
+fn run_random_lives(is_member: bool, expected: &[Outcome]) {
     let (first, count) = super::crashes::seeds();
     let mut outcomes = Vec::new();
     for seed in first..first + count {
         let life = std::panic::catch_unwind(|| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-            runtime.block_on(random_life(seed))
+            runtime.block_on(random_life(seed, is_member))
         });
         outcomes.extend(life.unwrap_or_else(|_| panic!("replay with CAIRN_SEED={seed}")));
     }
-    for wanted in [Outcome::Wrote, Outcome::Stale, Outcome::Unconfirmed, Outcome::Failed] {
-        let seen = outcomes.iter().filter(|outcome| **outcome == wanted).count();
+    for wanted in expected {
+        let seen = outcomes.iter().filter(|outcome| *outcome == wanted).count();
         assert!(count < 300 || seen > 30, "{wanted:?} occurred {seen} times");
     }
+}
+
+#[test]
+fn no_start_without_an_override_lacks_an_acknowledged_entry() {
+    run_random_lives(false, &[Outcome::Wrote, Outcome::Stale, Outcome::Unconfirmed, Outcome::Failed]);
+}
+
+#[test]
+fn no_start_of_a_member_lacks_an_acknowledged_entry() {
+    run_random_lives(true, &[Outcome::Wrote, Outcome::Unconfirmed, Outcome::Failed]);
 }

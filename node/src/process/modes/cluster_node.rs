@@ -160,6 +160,7 @@ impl Cluster {
         MemberOptions {
             dirs: config.drives.clone(),
             metadata_drives: config.metadata_drive_settings(),
+            witness_dir: Some(config.state.clone()),
             cluster: self.file.cluster,
             secret: self.file.secret.clone(),
             peer_secrets: self.peer_secrets.clone(),
@@ -198,6 +199,8 @@ impl Mode for Member {
         let Some((runtime, advertised)) = Box::pin(self.join(process)).await? else { return Ok(None) };
         process.startup.enter(Phase::Setup);
         self.cluster.save(&process.config)?;
+        // On a new node, the state directory may not have existed until now.
+        runtime.store.log.refresh_witness().await;
         let Some(runtime) = process.apply_setup(runtime).await? else { return Ok(None) };
         process.end_not_ready().await;
         let _peers_file = runtime.members().map(|members| peers_file::maintain(process.config.state.clone(), members));

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use cairn_core::{DriveId, EpochId, LogIndex, NodeId, WallTime};
 use cairn_journal::JournalError;
+use cairn_metadata::StartError;
 use cairn_oplog::{DriveFailure, GroupNumber, OpLogError, RecoveryRejection};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_storage_node::MemberRecord;
@@ -566,6 +567,18 @@ fn cases() -> Vec<String> {
             "The node is joining, and its drives have only the log of another member id",
             Facts::default(),
             |e| reject(e, RecoveryRejection::NoDrives),
+            member::WithoutLog::AskForReadmission,
+        ),
+        case(
+            "The log has no write quorum, and the witness does not allow a failover",
+            Facts::default(),
+            |e| e.error = Some(StartError::ReadOnly { missing: vec![DriveId(2)] }.into()),
+            member::WithoutLog::AskForReadmission,
+        ),
+        case(
+            "The witness allows it, but cannot vote",
+            Facts::default(),
+            fail_to_vote,
             member::WithoutLog::AskForReadmission,
         ),
         case(

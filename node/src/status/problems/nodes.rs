@@ -7,7 +7,6 @@ use cairn_admin_api::api::problem::Severity::{Hint, Note, Warning};
 use cairn_admin_api::api::problem::{Problem, ProblemKind};
 use cairn_admin_api::api::raft::SnapshotTransfer;
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::counted;
 use cairn_admin_api::format::problem::{job_stuck, keys_differ};
 
 use super::owner;
@@ -45,7 +44,6 @@ pub(super) fn problems(status: &ClusterStatus, nodes: &[NodeFacts]) -> Vec<Probl
     problems.extend(of_clocks(status, nodes));
     problems.extend(of_tls(nodes));
     problems.extend(of_releases(status));
-    problems.extend(of_quorum(status));
     problems
 }
 
@@ -133,31 +131,6 @@ fn of_layout(location: &MetadataLocation) -> Option<Problem> {
         _ => return None,
     };
     Some(Problem::new(ProblemKind::MetadataPlacement, Hint, message, step + " (docs/how-to/metadata-drives.md)."))
-}
-
-/// Says if the cluster can be stopped by drive failures that, according to the verdict, the metadata survives. The verdict only
-/// requires that a complete log remains, but a voter stops once it has too few drives to write all copies of its log.
-fn of_quorum(status: &ClusterStatus) -> Option<Problem> {
-    let failures_to_stop = |node: &Node| {
-        let location = node.metadata.as_ref()?;
-        let copies = usize::from(location.copies);
-        Some(copies.min(location.log_paths.len().checked_sub(copies)? + 1))
-    };
-    let voters = status.nodes.iter().filter(|node| node.is_voter);
-    let mut by_voter = voters.map(failures_to_stop).collect::<Option<Vec<usize>>>()?;
-    by_voter.sort_unstable();
-    let failures: usize = by_voter.iter().take(by_voter.len().div_ceil(2)).sum();
-    let verdict = status.verdict();
-    let survived = usize::try_from(verdict.metadata.drives?).ok()?;
-    if status.nodes.len() == 1 || !verdict.level.is_healthy() || !(1..=survived).contains(&failures) {
-        return None;
-    }
-    let message = format!(
-        "the metadata survives the loss of {}, but losing {failures} at once can stop the cluster until a drive returns or you run \
-         `cairn recover`",
-        counted(survived, "drive")
-    );
-    Some(Problem::new(ProblemKind::MetadataPlacement, Hint, message, "More drives on each voter raise that number."))
 }
 
 fn of_clocks(status: &ClusterStatus, nodes: &[NodeFacts]) -> Vec<Problem> {

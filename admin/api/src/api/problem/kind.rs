@@ -211,6 +211,9 @@ problem_kinds! {
     /// which drives are current. That file is in the state directory, which is on the same disk as a drive
     /// or cannot be written.
     ///
+    /// A node of a cluster then loses its vote with the drive, and only a quorum can readmit it. If most
+    /// voters lose a drive at once, the cluster stops until a drive returns or you run `cairn recover`.
+    ///
     /// Move the state directory to a disk that holds no drive. See docs/how-to/one-machine.md.
     NoWitness = "no-witness", "writes would stop after a drive failure";
 
