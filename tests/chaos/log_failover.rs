@@ -1,4 +1,4 @@
-//! Three nodes of two disks, whose logs continue on one disk (ADR 0190).
+//! Three nodes of two disks, whose logs continue on one disk (ADR 0162).
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -137,7 +137,7 @@ fn check_device(state: &Path, drive: &Path) -> Option<Problem> {
     Some(Problem::new(ProblemKind::KeyFileExposed, Severity::Hint, message, next))
 }
 
-/// Reports a voter whose log would need the witness after a drive failure, if that witness is unusable (ADR 0190).
+/// Reports a voter whose log would need the witness after a drive failure, if that witness is unusable (ADR 0162).
 fn check_witness(service: &StatusService) -> Option<Problem> {
     let problem = service.local_drives.member_witness_problem()?;
     // The witness is first written moments after the start, and this result would be shown for a minute.

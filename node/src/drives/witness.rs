@@ -1,4 +1,4 @@
-//! The witness of a standalone server or a cluster node: a file in its state directory (ADRs 0115 and 0190, `docs/formats/oplog.md`).
+//! The witness of a standalone server or a cluster node: a file in its state directory (ADRs 0115 and 0162, `docs/formats/oplog.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,5 +1,5 @@
 //! Two voters lose one of the two drives of their logs at once, while a third is off. The cluster has a quorum only if both continue
-//! under their member ids (ADR 0190). Afterwards a stale drive returns alone.
+//! under their member ids (ADR 0162). Afterwards a stale drive returns alone.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

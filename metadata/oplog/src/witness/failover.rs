@@ -1,4 +1,4 @@
-//! Decides whether the log of a cluster member may continue without a write quorum, such as on one of two drives (ADR 0190).
+//! Decides whether the log of a cluster member may continue without a write quorum, such as on one of two drives (ADR 0162).
 //!
 //! A member that forgets an entry or a vote can break Raft for the whole cluster, so no operator overrides this decision. Three
 //! conditions make it safe:
