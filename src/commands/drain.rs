@@ -206,8 +206,13 @@ mod tests {
 
     #[test]
     fn plan_shows_data_to_move_and_redundancy() {
-        let survival =
-            |domain, nodes| Survival { geometry: "4+2".into(), domain, drives: 2, nodes: Some(nodes), zones: None };
+        let survival = |domain, nodes| Survival {
+            geometry: "4+2".into(),
+            domain,
+            drives: 2,
+            nodes: Some(nodes),
+            ..Survival::default()
+        };
         let (before, after) = (Some(survival(FailureDomain::Node, 1)), survival(FailureDomain::Drive, 0));
         let plan = DrainPlan {
             profiles: vec![SurvivalChange { class: "STANDARD".into(), before, after }],

@@ -178,7 +178,7 @@ async fn put(
     if changes_geometry || domain.is_some() || survival.is_some_and(is_worth_showing) {
         if let Some(change) = plan.change.as_ref().filter(|_| class == "STANDARD" && drive_class.is_none()) {
             standard::print_before_confirmation(change);
-            survival.and_then(safety::lowering_warning).into_iter().for_each(|line| eprintln!("{line}."));
+            survival.into_iter().flat_map(safety::warnings).for_each(|line| eprintln!("{line}."));
         } else {
             if current.is_some() {
                 eprintln!("Existing stripes are re-encoded now if that adds parity or widens them.");

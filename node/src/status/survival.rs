@@ -29,6 +29,7 @@ pub fn of(layout: &Layout, profile: ProfileId) -> Survival {
         geometry: geometry.to_string(),
         domain: wanted.domain,
         drives: geometry.tolerance(),
+        stops_uploads: wanted.domain > FailureDomain::Drive && !shape.stays_writable(wanted),
         nodes: (shape.nodes() > 1).then_some(if wanted.domain >= FailureDomain::Node { survived.nodes } else { 0 }),
         zones: (shape.zones() > 1 && (wanted.domain == FailureDomain::Zone || survived.zones == 0))
             .then_some(survived.zones),

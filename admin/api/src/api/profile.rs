@@ -56,6 +56,8 @@ pub struct Survival {
     pub nodes: Option<usize>,
     /// How many zones can fail; null if there is only one, or if the profile may survive one without ensuring that.
     pub zones: Option<usize>,
+    /// Whether too few drives remain for a new stripe while the largest node, or zone if that is the failure domain, is down.
+    pub stops_uploads: bool,
 }
 
 /// What a profile survives before and after a change.

@@ -205,15 +205,22 @@ pub fn change_lines(change: &SurvivalChange) -> Vec<String> {
         }
         None => lines.push(describe(after)),
     }
-    lines.extend(lowering_warning(change));
+    lines.extend(warnings(change));
     lines
 }
 
-/// The line of a plan that says that a profile gets a smaller failure domain.
-pub fn lowering_warning(change: &SurvivalChange) -> Option<String> {
-    let lost = change.lost_domain()?;
-    let unit = if change.after.domain == FailureDomain::Drive { FailureDomain::Node } else { lost };
-    Some(format!("{} WILL NO LONGER BE PROTECTED against the loss of a {unit}", change.class))
+/// The lines of a plan that say what a profile loses.
+pub fn warnings(change: &SurvivalChange) -> Vec<String> {
+    let SurvivalChange { class, before, after } = change;
+    let mut lines = Vec::new();
+    if let Some(lost) = change.lost_domain() {
+        let unit = if after.domain == FailureDomain::Drive { FailureDomain::Node } else { lost };
+        lines.push(format!("{class} WILL NO LONGER BE PROTECTED against the loss of a {unit}"));
+    }
+    if after.stops_uploads && !before.as_ref().is_some_and(|before| before.stops_uploads) {
+        lines.push(format!("UPLOADS TO {class} WILL STOP while the {} with the most drives is down", after.domain));
+    }
+    lines
 }
 
 /// How many more drive failures something survives, as the rest of a sentence.

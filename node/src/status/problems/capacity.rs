@@ -61,6 +61,7 @@ fn cluster_has_room(status: &ClusterStatus) -> bool {
     };
     let is_in_use = |(class, usage): &(&String, &ClassUsage)| *class == "STANDARD" || usage.stored_bytes != Some(0);
     !status.is_standalone()
+        && status.classes.contains_key("STANDARD")
         && status.capacity.full_nodes.is_empty()
         && status.classes.iter().filter(is_in_use).all(|(_, usage)| has_room(usage))
 }

@@ -51,6 +51,11 @@ fn command(class: &str, Scheme { geometry, domain }: Scheme) -> String {
     }
 }
 
+/// The command that re-encodes the data of a class. It works before an upgrade is finalized, unlike narrowing by repair.
+fn apply_command(class: &str) -> String {
+    format!("`cairn profile apply BUCKET {class}` (BUCKET is each one in `cairn bucket ls` that uses {class})")
+}
+
 /// What makes the exposed stripes of a profile survive their failure domain. The obstacles come first.
 fn remedy(status: &ClusterStatus, ProfileFacts { class, scheme, shape }: &ProfileFacts) -> String {
     let (exposed, domain) = (&status.data.exposed, scheme.domain);
@@ -62,8 +67,7 @@ fn remedy(status: &ClusterStatus, ProfileFacts { class, scheme, shape }: &Profil
             command(class, Scheme { domain: lower, ..*scheme })
         );
     }
-    let apply =
-        format!("`cairn profile apply BUCKET {class}` (BUCKET is each one in `cairn bucket ls` that uses {class})");
+    let apply = apply_command(class);
     if exposed.classes_lacking_domains.contains(class) {
         return format!(
             "The data has more parity than the profile, and too few {domain}s have drives for that. Add drives or a {domain}, or \
@@ -87,8 +91,14 @@ fn remedy(status: &ClusterStatus, ProfileFacts { class, scheme, shape }: &Profil
         );
     }
     let active = |kind| jobs::active(&status.repair.jobs).find(|job| job.kind == kind);
-    match active(RepairJobKind::Rebalance).or_else(|| active(RepairJobKind::Recode)) {
-        Some(job) => format!("Wait for repair to spread the data ({}).", jobs::summary(job)),
+    if let Some(job) = active(RepairJobKind::Rebalance).or_else(|| active(RepairJobKind::Recode)) {
+        return format!("Wait for repair to spread the data ({}).", jobs::summary(job));
+    }
+    match status.nodes.iter().find(|node| node.drives > 0 && !node.responds()) {
+        Some(node) => format!(
+            "Repair spreads the data when node {} has returned, or has been removed with `cairn node rm`.",
+            node.name()
+        ),
         None => "Repair spreads the data after its next scan, which `cairn repair run` starts now.".to_owned(),
     }
 }
@@ -107,6 +117,9 @@ pub(super) fn check_profiles(seen: &Observations<'_>, metadata: SafetyMargin, fi
                     scheme.geometry
                 );
                 let remedy = match shape.surviving_a_node(scheme.geometry) {
+                    Some(better) if better.geometry != scheme.geometry && seen.status.upgrade.version < RELEASE_0_5_VERSION => {
+                        format!("Run {}, and then {}.", command(class, better), apply_command(class))
+                    }
                     Some(better) => format!("Run {}.", command(class, better)),
                     None => "All drives that it may use are on one node. Add drives for it on other nodes, and check the status again.".to_owned(),
                 };
@@ -115,11 +128,14 @@ pub(super) fn check_profiles(seen: &Observations<'_>, metadata: SafetyMargin, fi
         } else if *id == ProfileId::STANDARD && !shape.stays_writable(*scheme) {
             let domain = scheme.domain;
             let message = format!("uploads stop while the {domain} with the most drives is down");
-            let remedy = format!(
+            let mut remedy = format!(
                 "Writes with {} need {} drives. Run {ADD_DRIVE} on the other {domain}s until they have that many together.",
                 scheme.geometry,
                 scheme.geometry.tolerance() + 1
             );
+            if shape.stays_writable(shape.default_scheme()) {
+                remedy += &format!(" You can also run {}.", command(class, shape.default_scheme()));
+            }
             findings.add_with_remedy(FindingKind::WritesNeedEveryNode, Safe, message, remedy);
         }
     }

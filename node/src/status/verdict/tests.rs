@@ -362,6 +362,8 @@ fn profile_for_drives_is_unprotected_and_names_a_better_one() {
 fn status_says_when_writes_need_every_node() {
     let found = verdict(|_| {}, |seen| seen.profiles = standard("1+1", FailureDomain::Node, &[1, 1, 0]));
     assert_eq!((found.level, found.findings[0].kind), (Safe, FindingKind::WritesNeedEveryNode));
+    let found = verdict(|_| {}, |seen| seen.profiles = standard("2+2", FailureDomain::Node, &[2, 2, 0]));
+    assert!(found.findings[0].remedy.as_ref().unwrap().contains("set-default 1+1"), "{found:?}");
 }
 
 #[test]
