@@ -216,7 +216,8 @@ fn default_and_recommendation_survive_the_largest_of_unequal_nodes() {
     site.add_node(6);
     site.wait_until_healthy();
     let listed = site.testbed.run_ok("one", "cairn profile ls");
-    assert!(listed.contains("6+3 is recommended"), "{listed}");
+    // 6+3 would fit, but survive one node where 2+2 now survives two.
+    assert!(listed.contains("any 2 nodes") && !listed.contains("is recommended"), "{listed}");
     let (plan, _) = site.testbed.run("one", "cairn profile set-default 8+4");
     assert!(plan.contains("WILL NO LONGER BE PROTECTED against the loss of a node"), "{plan}");
 }
@@ -324,11 +325,12 @@ fn unequal_clusters_store_what_the_status_offers_and_survive_any_node() {
     }
     let name = "failure_domains::unequal_clusters_store_what_the_status_offers_and_survive_any_node";
     in_mount_namespace(name, |home| {
+        // A drive can refuse chunks with up to 16 MiB left, which must be small against its size.
         let shapes: [&[(usize, u64)]; 5] = [
-            &[(6, 260), (6, 260), (6, 200)],
-            &[(4, 300), (4, 300), (2, 300)],
+            &[(6, 520), (6, 520), (6, 400)],
+            &[(4, 400), (4, 400), (2, 400)],
             &[(3, 400), (2, 400), (1, 400)],
-            &[(6, 300), (2, 300), (2, 300), (2, 300)],
+            &[(6, 400), (2, 400), (2, 400), (2, 400)],
             &[(0, 0), (2, 800), (2, 400)],
         ];
         for (number, nodes) in shapes.into_iter().enumerate() {

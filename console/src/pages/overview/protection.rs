@@ -26,6 +26,38 @@ fn badge(is_protected: bool, is_partial: bool) -> Markup {
     }
 }
 
+/// The rows for the loss of a node and of a drive.
+fn hardware_rows(status: &ClusterStatus) -> Markup {
+    let verdict = status.verdict();
+    let tone = if verdict.level == SafetyLevel::Safe { Tone::Good } else { Tone::Warning };
+    let has_promise = verdict.findings.iter().all(|finding| finding.kind != FindingKind::NoNodeSurvived);
+    let lacks_only_nodes = !has_promise
+        && verdict.findings.iter().all(|it| it.kind == FindingKind::NoNodeSurvived || it.level == SafetyLevel::Safe);
+    let nodes = if has_promise { safety::nodes_survived(status) } else { 0 };
+    html! {
+        @if status.nodes.len() > 1 {
+            tr {
+                td { "The loss of a node" }
+                td { (badge(nodes > 0, false)) }
+                td {
+                    @if nodes > 0 { "The data and the metadata survive the loss of any " (counted(nodes, "node")) "." }
+                    @else { "The data or the metadata may need every node." }
+                }
+            }
+        }
+        tr {
+            td { "The loss of a drive" }
+            @if safety::standard_tolerance(status) == Some(0) {
+                td { (badge(false, false)) } td { "The data has no redundancy." }
+            } @else if lacks_only_nodes {
+                td { (badge(true, false)) } td { "Erasure coding " (status.standard) "." }
+            } @else {
+                td { (ui::badge(tone, safety::label(verdict.level))) } td { "Erasure coding " (status.standard) "." }
+            }
+        }
+    }
+}
+
 pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
     let verdict = status.verdict();
     let external = status.backups.iter().find(|backup| backup.location.is_some());
@@ -52,32 +84,8 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
     let stored = &status.stored;
     let window =
         external.filter(|it| !backup::needs_action(it)).and_then(|it| it.window_seconds).filter(|seconds| *seconds > 0);
-    let tone = if verdict.level == SafetyLevel::Safe { Tone::Good } else { Tone::Warning };
-    let has_promise = verdict.findings.iter().all(|finding| finding.kind != FindingKind::NoNodeSurvived);
-    let lacks_only_nodes = !has_promise
-        && verdict.findings.iter().all(|it| it.kind == FindingKind::NoNodeSurvived || it.level == SafetyLevel::Safe);
-    let nodes = if has_promise { safety::nodes_survived(status) } else { 0 };
     let rows = html! {
-        @if status.nodes.len() > 1 {
-            tr {
-                td { "The loss of a node" }
-                td { (badge(nodes > 0, false)) }
-                td {
-                    @if nodes > 0 { "The data and the metadata survive the loss of any " (counted(nodes, "node")) "." }
-                    @else { "The data or the metadata may need every node." }
-                }
-            }
-        }
-        tr {
-            td { "The loss of a drive" }
-            @if safety::standard_tolerance(status) == Some(0) {
-                td { (badge(false, false)) } td { "The data has no redundancy." }
-            } @else if lacks_only_nodes {
-                td { (badge(true, false)) } td { "Erasure coding " (status.standard) "." }
-            } @else {
-                td { (ui::badge(tone, safety::label(verdict.level))) } td { "Erasure coding " (status.standard) "." }
-            }
-        }
+        (hardware_rows(status))
         tr {
             td { "The loss of the site" }
             td { (badge(has_standby || (site.0 && !has_limits), site.0 || replicas > 0)) }

@@ -700,8 +700,6 @@ fn golden_operations() {
         writeln!(lines, "{name} {}", hex(&bytes)).unwrap();
     }
     let batch = batch_of(every_operation().into_iter().map(|(_, operation)| operation).take(3).collect());
-    // The known bytes are those of release 0.4.0.
-    let batch = Batch { machine_version: cairn_state_machine::batch::RELEASE_0_4_VERSION, ..batch };
     writeln!(lines, "batch {}", hex(&batch.encode())).unwrap();
     let lagging = Batch { confirmed_time: Some(WallTime(1_600_000_000_000)), ..batch };
     writeln!(lines, "batch_with_confirmed_time {}", hex(&lagging.encode())).unwrap();
