@@ -15,7 +15,7 @@ use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::object::{
     Attributes, Content, ContentHeaders, Etag, ExtentRange, ObjectRow, VersionKind,
 };
-use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::upload::{UploadId, UploadRow};
 
@@ -87,6 +87,9 @@ fn batches(rows: &MapRows, profile: u16, geometry: &str) -> Vec<Vec<String>> {
 #[test]
 fn extents_with_another_profile_or_geometry_are_outdated() {
     let mut rows = MapRows::default();
+    for (id, class) in [(0, "STANDARD"), (1, "COLD")] {
+        put(&mut rows, &ProfileId(id), &ProfileRow::new(class, "4+2".parse().unwrap()));
+    }
     let (wide, narrow) = (stripe(&mut rows, 1, "4+2"), stripe(&mut rows, 2, "2+2"));
     object(&mut rows, "a", 10, Some(wide), 1, 1000);
     object(&mut rows, "b", 11, Some(narrow), 1, 1000);
