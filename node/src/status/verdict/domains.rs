@@ -96,8 +96,9 @@ fn remedy(status: &ClusterStatus, ProfileFacts { class, scheme, shape }: &Profil
     }
     match status.nodes.iter().find(|node| node.drives > 0 && !node.responds()) {
         Some(node) => format!(
-            "Repair spreads the data when node {} has returned, or has been removed with `cairn node rm`.",
-            node.name()
+            "Repair spreads the data when node {} has returned, or after `cairn node rm {} --gone --wait`.",
+            node.name(),
+            node.id
         ),
         None => "Repair spreads the data after its next scan, which `cairn repair run` starts now.".to_owned(),
     }
