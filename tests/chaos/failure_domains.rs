@@ -1,4 +1,4 @@
-//! Clusters with many drives on each node, or with unequal nodes, survive the loss of any node. Nobody runs a repair command.
+//! Clusters with many drives on each node, or with unequal nodes, survive the loss of any node. No repair command is run.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -260,7 +260,7 @@ fn local_groups_are_spread_over_zones_and_nodes() {
     assert!(unarranged < 200, "the order of the walk alone is not enough");
 }
 
-/// Uses only `Geometry::is_decodable` to judge the result.
+/// Uses only `Geometry::is_decodable` to check the result.
 #[test]
 fn placed_stripe_survives_the_domain_that_it_was_fitted_for() {
     let random = SeededEntropy::new(134);
