@@ -359,7 +359,7 @@ impl LogOpening<'_> {
             if accepts_loss { 0 } else { closed.filter(|_| member.bootstrapped).unwrap_or(0).max(recorded_end) };
         // A member that only offers its log to a recovery must leave it as it is, and needs no witness.
         let fails_over = !member.standalone && !member.allow_read_only;
-        let witness = locked.witness().filter(|_| member.standalone || fails_over);
+        let witness = if member.standalone || fails_over { locked.witness() } else { None };
         let default = Options::new(env.clock.clone());
         let options = Options {
             idle,

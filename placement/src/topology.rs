@@ -202,6 +202,17 @@ impl Layout {
         Self::new(self.profiles.clone(), self.zones.clone(), drives)
     }
 
+    /// The layout while these drives are being drained, for a plan.
+    pub fn with_draining(&self, leaving: &BTreeSet<DriveId>) -> Self {
+        let mut drives = self.drives.clone();
+        for (drive, row) in &mut drives {
+            if leaving.contains(drive) {
+                row.state = DriveState::Draining;
+            }
+        }
+        Self::new(self.profiles.clone(), self.zones.clone(), drives)
+    }
+
     /// The layout after a node has moved to another zone, for a plan.
     pub fn with_zone(&self, node: NodeId, zone: String) -> Self {
         let mut zones = self.zones.clone();
@@ -295,7 +306,8 @@ impl Layout {
 
     /// The [expected drives](Self::expected_drives) that a profile uses.
     pub fn expected_drives_of(&self, profile: ProfileId) -> BTreeSet<DriveId> {
-        self.expected_drives(self.drive_class(profile).filter(|_| !self.lacks_drives(profile)))
+        let class = if self.lacks_drives(profile) { None } else { self.drive_class(profile) };
+        self.expected_drives(class)
     }
 
     /// The active and lost drives of the nodes that have none among the `present` drives.

@@ -213,7 +213,8 @@ mod tests {
             nodes: Some(nodes),
             ..Survival::default()
         };
-        let (before, after) = (Some(survival(FailureDomain::Node, 1)), survival(FailureDomain::Drive, 0));
+        let before = Some(survival(FailureDomain::Node, 1));
+        let after = survival(FailureDomain::Drive, 0);
         let plan = DrainPlan {
             profiles: vec![SurvivalChange { class: "STANDARD".into(), before, after }],
             drives: [("a1".to_owned(), "disk-3".to_owned())].into(),

@@ -170,13 +170,16 @@ async fn put(
         output::notice(warning);
     }
     let changes_geometry = current.is_some_and(|profile| profile.geometry != geometry.to_string());
-    if let Some(current) = current.filter(|_| changes_geometry) {
+    if changes_geometry && let Some(current) = current {
         let drives = effective.as_ref().map_or_else(String::new, |name| format!(" on the drive class {name}"));
         eprintln!("{class} will change from {} to {geometry}{drives}.", current.geometry);
     }
     let survival = plan.survival.as_ref();
     if changes_geometry || domain.is_some() || survival.is_some_and(is_worth_showing) {
-        if let Some(change) = plan.change.as_ref().filter(|_| class == "STANDARD" && drive_class.is_none()) {
+        if class == "STANDARD"
+            && drive_class.is_none()
+            && let Some(change) = &plan.change
+        {
             standard::print_before_confirmation(change);
             survival.into_iter().flat_map(safety::warnings).for_each(|line| eprintln!("{line}."));
         } else {
@@ -186,7 +189,8 @@ async fn put(
             survival.into_iter().flat_map(safety::change_lines).for_each(|line| eprintln!("  {line}"));
         }
         if let Some(current) = current.filter(|current| geometry.tolerance() < current.survives) {
-            let (now, afterwards) = (safety::survival(current.survives), safety::survival(geometry.tolerance()));
+            let now = safety::survival(current.survives);
+            let afterwards = safety::survival(geometry.tolerance());
             eprintln!("New data now {now}. After this change, it {afterwards}.");
         }
         // A new profile changes nothing until a bucket or a client selects it.

@@ -162,7 +162,8 @@ impl ClusterShape {
 
     /// Whether the drives hold a stripe of the scheme at its full width.
     pub fn holds(&self, Scheme { geometry, domain }: Scheme) -> bool {
-        let (parity, positions) = (geometry.parity(), geometry.positions());
+        let parity = geometry.parity();
+        let positions = geometry.positions();
         let limits = match domain {
             FailureDomain::Drive => Limits { zone: positions, node: positions },
             FailureDomain::Node => Limits { zone: positions, node: parity },

@@ -239,7 +239,8 @@ impl Ring {
         }
         let cost_of = |drive: &Member| {
             let free = usable(drive.id) && taken.iter().all(|&(_, other)| other != drive.id);
-            let (of_zone, of_node) = (zones[drive.zone as usize], nodes[drive.node as usize]);
+            let of_zone = zones[drive.zone as usize];
+            let of_node = nodes[drive.node as usize];
             let node_is_fatal = of_node.0 > 0;
             free.then_some((node_is_fatal, of_zone, of_node))
         };

@@ -289,7 +289,8 @@ impl<'a> WriteState<'a> {
             return;
         }
         let taken: Vec<_> = (0..).zip(&self.places).filter_map(|(at, place)| Some((at, (*place)?.drive))).collect();
-        let (Targets { ring, domain, usable }, pending) = (self.targets, self.writer.stragglers.pending());
+        let Targets { ring, domain, usable } = self.targets;
+        let pending = self.writer.stragglers.pending();
         let scheme = Scheme { geometry: self.encoded.shape.geometry, domain };
         let is_free = |drive| usable(drive) && !self.failed.contains(&drive) && !pending.contains(&drive);
         let next = ring.next(self.encoded.id, scheme.geometry, position, &taken, &is_free);

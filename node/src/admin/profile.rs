@@ -131,7 +131,8 @@ impl PlannedProfile {
         let geometry: Geometry = geometry.parse().map_err(|reason| invalid(format_args!("geometry: {reason}")))?;
         let all = query::storage_classes(view)?;
         let known = all.iter().find(|(_, row)| row.class == *class);
-        let (id, before) = (known.map_or(next_id(&all), |(id, _)| *id), known.map(|(_, row)| row.clone()));
+        let id = known.map_or(next_id(&all), |(id, _)| *id);
+        let before = known.map(|(_, row)| row.clone());
         let mut row = ProfileRow::new(class, geometry);
         row.drive_class = match drive_class {
             Some(name) => Some(name.clone()).filter(|name| !name.is_empty()),
@@ -176,13 +177,14 @@ pub(super) async fn put(service: Arc<StatusService>, request: PutProfileRequest)
     let view = client.read().await?;
     let PlannedProfile { id, before, layout, survival } = PlannedProfile::new(&view, &request)?;
     let PutProfileRequest { class, drive_class, allow_lower_redundancy, .. } = request;
-    let (geometry, from) = (layout.geometry(id), before.map(|row| row.geometry));
+    let geometry = layout.geometry(id);
+    let from = before.map(|row| row.geometry);
     let drives = layout.active_drives().count();
     if drives <= geometry.tolerance() {
         let (required, active) = (counted(geometry.tolerance() + 1, "drive"), counted(drives, "active drive"));
         return Err(invalid(format_args!("{geometry} needs at least {required}, and the cluster has {active}")));
     }
-    if let Some(lost) = survival.lost_domain().filter(|_| !allow_lower_redundancy) {
+    if !allow_lower_redundancy && let Some(lost) = survival.lost_domain() {
         return Err(invalid(format_args!(
             "{class} would tolerate fewer failures, and no longer the loss of a {lost}, and this was not confirmed"
         )));

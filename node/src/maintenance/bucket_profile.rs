@@ -43,7 +43,8 @@ pub fn plan(view: &View, drives: &Drives, (id, row): (BucketId, BucketRow), clas
     } else {
         (written_bytes > free_bytes).then_some("the drives do not have enough free space")
     };
-    let (layout, current_id) = (Layout::read(view)?, by_class(view, &current.class)?.0);
+    let layout = Layout::read(view)?;
+    let (current_id, _) = by_class(view, &current.class)?;
     let before = Some(survival::of(&layout, current_id));
     Ok(ProfilePlan {
         survival: Some(SurvivalChange { class: target.class.clone(), before, after: survival::of(&layout, target_id) }),

@@ -165,10 +165,13 @@ fn healing(
     healthy: &[&Drive],
     total_bytes: u64,
 ) -> Healing {
+    if standard.tolerance() == 0 {
+        return Healing::NeedsDrive;
+    }
     let overhead = |geometry: Geometry| geometry.positions() as f64 / geometry.k() as f64;
     let (mut growth, mut all_fit) = (0.0f64, true);
     for &geometry in assigned.iter().chain([&standard]) {
-        let remaining = geometry.narrowed_to(healthy.len().saturating_sub(1)).filter(|_| standard.tolerance() > 0);
+        let remaining = geometry.narrowed_to(healthy.len().saturating_sub(1));
         let (Some(now), Some(remaining)) = (geometry.narrowed_to(healthy.len()), remaining) else {
             return Healing::NeedsDrive;
         };

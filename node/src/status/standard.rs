@@ -117,8 +117,10 @@ pub fn of_standard(layout: &Layout, mut space: BTreeMap<DriveId, DriveSpace>) ->
 /// Otherwise one that survives a node, if STANDARD should and does not.
 pub fn recommend(layout: &Layout, space: &BTreeMap<DriveId, DriveSpace>) -> Option<Scheme> {
     let shape = layout.shape(space.keys().copied());
-    let (current, default) = (layout.scheme(ProfileId::STANDARD), shape.default_scheme());
-    let (from, to) = (current.geometry, default.geometry);
+    let current = layout.scheme(ProfileId::STANDARD);
+    let default = shape.default_scheme();
+    let from = current.geometry;
+    let to = default.geometry;
     // Placement ignores shared disks, so a wider stripe may put more chunks on one disk. Recommend no change if drives share
     // disks, unless all are on one disk or there is no parity to lose.
     let filesystems = space.values().map(|it| it.filesystem).collect::<BTreeSet<_>>().len();

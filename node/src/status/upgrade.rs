@@ -55,7 +55,8 @@ pub fn warn_of_refused_writes(status: &mut UpgradeStatus, layout: &Layout, space
             continue;
         }
         let room = |scheme| layout.capacity(id, scheme, space).usable_bytes;
-        let (before, after) = (room(Scheme { geometry, domain: FailureDomain::Drive }), room(scheme));
+        let before = room(Scheme { geometry, domain: FailureDomain::Drive });
+        let after = room(scheme);
         // The estimates have an error of a few percent.
         if after < before - before / 20 {
             status.warnings.push(format!(

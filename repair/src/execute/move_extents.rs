@@ -189,7 +189,8 @@ fn is_pinned(
     if !is_shared {
         return Ok(false);
     }
-    let (from, to) = (ProfileRow::require(rows, &extent.profile)?, ProfileRow::require(rows, &target.profile)?);
+    let from = ProfileRow::require(rows, &extent.profile)?;
+    let to = ProfileRow::require(rows, &target.profile)?;
     Ok(target.geometry.tolerance() < geometry.unwrap_or(from.geometry).tolerance() || to.has_smaller_domain_than(&from))
 }
 

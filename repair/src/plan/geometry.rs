@@ -247,7 +247,8 @@ impl GeometryPolicy {
 
     /// Whether an intact stripe has full redundancy in a geometry other than its profile's.
     pub fn is_reshaped(&self, row: &StripeRow) -> bool {
-        let (geometry, profile_geometry) = (row.shape.geometry, self.drives_of(row).scheme.geometry);
+        let geometry = row.shape.geometry;
+        let profile_geometry = self.drives_of(row).scheme.geometry;
         geometry.k() != profile_geometry.k() && geometry.tolerance() >= profile_geometry.tolerance()
     }
 
@@ -307,11 +308,10 @@ impl GeometryPolicy {
             // Widening only saves space, so it waits for the copies.
             Exposure::Copy => StripeAction::Keep,
             Exposure::Reencode(scheme) => {
-                let (layout, to) = (self.spreader.layout(), ReshapeTarget::on_drives_with_room(scheme));
-                if !layout
-                    .shape(layout.active_or_lost_drives())
-                    .holds(Scheme { geometry: row.shape.geometry, ..scheme })
-                {
+                let layout = self.spreader.layout();
+                let to = ReshapeTarget::on_drives_with_room(scheme);
+                let with_lost_drives = layout.shape(layout.active_or_lost_drives());
+                if !with_lost_drives.holds(Scheme { geometry: row.shape.geometry, ..scheme }) {
                     return StripeAction::Reshape(to);
                 }
                 // Copying may suffice once a failed drive is replaced, or a node that has returned has freed its obsolete chunks.
@@ -331,7 +331,10 @@ impl GeometryPolicy {
             return StripeAction::Keep;
         }
         if missing.is_empty() {
-            let Some(to) = self.widened(row).filter(|_| unreachable.is_empty()) else { return StripeAction::Keep };
+            if !unreachable.is_empty() {
+                return StripeAction::Keep;
+            }
+            let Some(to) = self.widened(row) else { return StripeAction::Keep };
             let delay = if self.is_space_short { Duration::ZERO } else { self.normal_delay };
             return self.reshape_after(self.sufficient_since(row, to.geometry.positions()), delay, to, false);
         }

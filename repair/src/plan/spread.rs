@@ -95,7 +95,7 @@ impl Spreader {
     /// `None` if the drive may not receive chunks of the profile.
     fn space_for(&self, profile: ProfileId, drive: DriveId) -> Option<FreeSpace> {
         let is_in_class = self.layout.lacks_drives(profile) || self.layout.belongs(profile, drive);
-        self.space.get(&drive).copied().filter(|_| is_in_class)
+        if is_in_class { self.space.get(&drive).copied() } else { None }
     }
 
     fn has_room(&self, row: &StripeRow, drive: DriveId) -> bool {
@@ -137,7 +137,8 @@ impl Spreader {
 
     /// The copies after which an exposed stripe survives its failure domain or, if that is a zone and impossible, at least a node.
     pub fn required_moves(&self, stripe: StripeId, row: &StripeRow) -> Option<Vec<PositionMove>> {
-        let (parity, positions) = (row.shape.geometry.parity(), row.shape.geometry.positions());
+        let parity = row.shape.geometry.parity();
+        let positions = row.shape.geometry.positions();
         self.exposed_to(row).into_iter().find_map(|domain| {
             let zone = if domain == FailureDomain::Zone { parity } else { positions };
             let limits = Limits { zone, node: parity };
@@ -150,7 +151,8 @@ impl Spreader {
         if self.is_one_node {
             return None;
         }
-        let (profile, geometry) = (row.profile(), row.shape.geometry);
+        let profile = row.profile();
+        let geometry = row.shape.geometry;
         let tightest = || self.layout.shape(self.drives_with_room(profile, 1)).limits(geometry);
         let limits = (*self.tightest.lock().entry((profile, geometry)).or_insert_with(tightest))?;
         let moves = self.moves(stripe, row, limits, limits.survived(geometry), &|drive| self.has_room(row, drive));
@@ -250,7 +252,8 @@ impl Spreader {
             return Err(Obstacle::NodeDown);
         }
         // Never reduce the tolerance: another object that shares the data may require it.
-        let (own, of_profile) = (row.shape.geometry, self.layout.geometry(row.profile()));
+        let own = row.shape.geometry;
+        let of_profile = self.layout.geometry(row.profile());
         let geometry = if of_profile.tolerance() >= own.tolerance() { of_profile } else { own };
         let fit = |room_min: u64| {
             let shape = self.layout.shape(self.drives_with_room(row.profile(), room_min));
@@ -271,7 +274,8 @@ fn drives_of(row: &StripeRow) -> Vec<DriveId> {
 /// Whether the move of a chunk to the drive `to` keeps the limit of the stripe's failure domain, or at least exceeds it no further.
 pub fn keeps_limit(layout: &Layout, row: &StripeRow, position: u8, to: DriveId) -> bool {
     let others: Vec<(u8, DriveId)> = (0..).zip(drives_of(row)).filter(|(at, _)| *at != position).collect();
-    let (source, target) = (layout.location(row.positions[usize::from(position)].drive), layout.location(to));
+    let source = layout.location(row.positions[usize::from(position)].drive);
+    let target = layout.location(to);
     layout.scheme(row.profile()).domain.and_smaller().all(|domain| {
         let stays_in_domain = source.zip(target).is_some_and(|(source, target)| match domain {
             FailureDomain::Zone => source.1 == target.1,

@@ -1,5 +1,7 @@
 //! Describes what is stored and how much more fits, for `cairn status` and the console.
 
+use std::collections::BTreeMap;
+
 use cairn_core::FailureDomain;
 
 use crate::api::node::Node;
@@ -23,9 +25,12 @@ pub fn stranded_bytes(status: &ClusterStatus) -> Option<u64> {
 /// Where the stranded space of a cluster is, and what would use it, to follow `is stranded`. `None` for a profile for drives.
 pub fn stranded_advice(status: &ClusterStatus) -> Option<String> {
     let domain = status.classes.get("STANDARD")?.survival.as_ref()?.domain;
+    if domain == FailureDomain::Drive {
+        return None;
+    }
     let name_of = |node: &Node| if domain == FailureDomain::Zone { node.zone.clone() } else { node.name().to_owned() };
-    let mut free = std::collections::BTreeMap::<String, u64>::new();
-    for node in status.nodes.iter().filter(|_| domain > FailureDomain::Drive) {
+    let mut free = BTreeMap::<String, u64>::new();
+    for node in &status.nodes {
         let drives = status.drives.iter().filter(|drive| drive.node == node.id);
         let total = free.entry(name_of(node)).or_default();
         *total = drives.filter_map(|drive| drive.available_bytes).fold(*total, u64::saturating_add);

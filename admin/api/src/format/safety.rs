@@ -152,7 +152,9 @@ pub fn nodes_survived(status: &ClusterStatus) -> usize {
 
 /// The failures that are survived, largest unit first, as in `any 1 node, or 4 drives`. `None` unless a node is survived.
 pub fn machines_first(drives: usize, nodes: Option<usize>, zones: Option<usize>) -> Option<String> {
-    let (drives, nodes) = (counted(drives, "drive"), counted(nodes.filter(|&nodes| nodes > 0)?, "node"));
+    let Some(nodes @ 1..) = nodes else { return None };
+    let nodes = counted(nodes, "node");
+    let drives = counted(drives, "drive");
     Some(match zones {
         None => format!("any {nodes}, or {drives}"),
         Some(0) => format!("any {nodes}, or {drives}, but not of a zone"),

@@ -20,7 +20,8 @@ pub(super) fn check_data(seen: &Observations<'_>, findings: &mut Findings) {
         if domain == FailureDomain::Drive {
             continue;
         }
-        let (mut is_exposed, mut is_counted) = (false, true);
+        let mut is_exposed = false;
+        let mut is_counted = true;
         for (_, geometry, margin) in seen.stripes().filter(|(of, ..)| of == id) {
             let survived = match domain {
                 FailureDomain::Zone if profile.shape.zones() <= 1 => Some(0),
@@ -58,7 +59,8 @@ fn apply_command(class: &str) -> String {
 
 /// What makes the exposed stripes of a profile survive their failure domain. The obstacles come first.
 fn remedy(status: &ClusterStatus, ProfileFacts { class, scheme, shape }: &ProfileFacts) -> String {
-    let (exposed, domain) = (&status.data.exposed, scheme.domain);
+    let exposed = &status.data.exposed;
+    let domain = scheme.domain;
     if shape.fit(*scheme).is_none() {
         let lower = shape.fit_or_lower(*scheme).map_or(FailureDomain::Drive, |it| it.domain);
         return format!(
