@@ -162,6 +162,10 @@ fn render_plan(plan: &DrainPlan) -> String {
     let time =
         plan.seconds.map_or_else(String::new, |seconds| format!(", which takes {}", duration::estimate(seconds)));
     text.line(format!("  {chunks} ({size}) will move to {}{time}", counted(plan.drives_remaining, "other drive")));
+    if plan.reencoded_stripes > 0 {
+        let stripes = counted(plan.reencoded_stripes, "stripe");
+        text.line(format!("  {stripes} must be re-encoded for that, which writes {}", bytes(plan.reencoded_bytes)));
+    }
     if plan.chunks > 0 {
         text.line(format!("  available space: {}", bytes(plan.headroom_bytes)));
     }
@@ -223,6 +227,8 @@ mod tests {
             bytes: 3 << 30,
             drives_remaining: 6,
             headroom_bytes: 40 << 30,
+            reencoded_stripes: 3,
+            reencoded_bytes: 5 << 20,
             seconds: Some(60),
             survives_drives: 2,
             survives_nodes_now: 1,
@@ -233,6 +239,7 @@ mod tests {
             "disk-3",
             "1200 chunks (3.0 GiB) will move to 6 other",
             "about 60 s",
+            "3 stripes must be re-encoded for that, which writes 5.0 MiB",
             "space: 40.0 GiB",
             "before, STANDARD is written as 4+2, and survives the loss of any 1 node, or 2 drives",
             "afterwards, STANDARD is written as 4+2, and survives the loss of 2 drives, but not of a node",

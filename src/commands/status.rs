@@ -182,7 +182,11 @@ fn add_stored(text: &mut Text, status: &ClusterStatus) {
     if stored.compression_saved_bytes > 0 {
         parts.push(format!("compression saves {}", bytes(stored.compression_saved_bytes)));
     }
-    parts.extend(capacity::usable_bytes(status).map(|usable| format!("room for {} more", bytes(usable))));
+    if capacity::lacks_drives_for_uploads(status) {
+        parts.push("UPLOADS ARE REFUSED, because too few drives work".to_owned());
+    } else if let Some(usable) = capacity::usable_bytes(status) {
+        parts.push(format!("room for {} more", bytes(usable)));
+    }
     if let Some(stranded) = capacity::stranded_bytes(status) {
         let reason = capacity::stranded_advice(status).unwrap_or_else(|| "on too few drives".to_owned());
         parts.push(format!("{} of free space is stranded {reason}", bytes(stranded)));

@@ -14,7 +14,8 @@ use cairn_core::{ChunkStore as _, ClusterShape, DriveId, LogIndex, NodeId, Schem
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_metadata::{Client, View};
 use cairn_placement::Layout;
-use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
+use cairn_repair::plan::drain::{self, Devices, DrainPlanError, Reencoding};
+use cairn_repair::plan::spread::Spreader;
 use cairn_repair::scan::drive_states;
 use cairn_repair::{Readable, find_readable};
 use cairn_state_machine::rows::profile::ProfileId;
@@ -200,11 +201,14 @@ impl Drainer {
             let plan = drain::plan(&view, &self.status.drives, &self.devices(), &selected).await?;
             plan.map_err(|error| conflict(refusal(&error, layout.scheme(ProfileId::STANDARD), &remaining)))?
         };
+        let departure = if request.undo { Departure::default() } else { Departure::of(&layout, &selected) };
+        let mut reencoding = Reencoding::default();
+        if !request.undo && plan.chunks > 0 {
+            let draining = Arc::new(departure.apply_to(layout.with_draining(&selected)));
+            reencoding = drain::reencoding(&view, &Spreader::measure(draining, &self.status.drives)).await?;
+        }
         drop(view);
-        let rate = match self.status.repair_status.jobs().bytes_per_second(self.status.clock.elapsed()) {
-            Some(rate) => Some(rate),
-            None => drain::estimate_rate(&self.status.drives, &selected, &*self.status.clock).await,
-        };
+        let written_bytes = plan.bytes.saturating_sub(reencoding.draining_bytes) + reencoding.written_bytes;
         let to = match (request.undo, is_rebuilt) {
             (true, _) => DriveState::Active,
             (false, true) => DriveState::Removed,
@@ -213,7 +217,6 @@ impl Drainer {
         let changing = selected.iter().filter(|drive| states[drive].state != to);
         let operations =
             changing.map(|&drive| Operation::SetDriveState { drive, from: states[&drive].state, to }).collect();
-        let departure = if request.undo { Departure::default() } else { Departure::of(&layout, &selected) };
         let standard = departure.changes.first();
         let plan = DrainPlan {
             drives: selected.iter().map(|drive| (drive.to_string(), names.drive(*drive))).collect(),
@@ -222,13 +225,24 @@ impl Drainer {
             bytes: plan.bytes,
             drives_remaining: plan.drives_left,
             headroom_bytes: plan.free_bytes,
-            seconds: rate.map(|rate| plan.bytes.div_ceil(rate)),
+            reencoded_stripes: reencoding.stripes,
+            reencoded_bytes: reencoding.written_bytes,
+            seconds: self.bytes_per_second(&selected).await.map(|rate| written_bytes.div_ceil(rate)),
             survives_drives: plan.survives_drives,
             survives_nodes_now: standard.and_then(|it| it.before.as_ref()?.nodes).unwrap_or(0),
             survives_nodes_after: standard.and_then(|it| it.after.nodes).unwrap_or(0),
             profiles: departure.changes.clone(),
         };
         Ok((plan, operations, departure))
+    }
+
+    /// The recent rate of repair, or else an estimate from the read rate of the drives.
+    async fn bytes_per_second(&self, drives: &BTreeSet<DriveId>) -> Option<u64> {
+        let measured = self.status.repair_status.jobs().bytes_per_second(self.status.clock.elapsed());
+        match measured {
+            Some(rate) => Some(rate),
+            None => drain::estimate_rate(&self.status.drives, drives, &*self.status.clock).await,
+        }
     }
 
     /// Fails if `dir` may hold MinIO files that are not yet copied, or the server's keys. A drain moves neither, so they would be

@@ -63,8 +63,8 @@ fn remaining_domain(wanted: Scheme, before: &ClusterShape, remaining: &ClusterSh
 #[derive(Debug, Default)]
 pub struct Departure {
     pub changes: Vec<SurvivalChange>,
-    /// The operations that lower failure domains.
-    lowering: Vec<Operation>,
+    /// The profiles whose failure domain is lowered, with their new rows.
+    lowered: Vec<(ProfileId, ProfileRow)>,
 }
 
 impl Departure {
@@ -77,31 +77,45 @@ impl Departure {
                 let [before, after] = [layout, &remaining].map(|it| it.shape(it.expected_drives_of(id)));
                 remaining_domain(layout.scheme(id), &before, &after)
             });
-            let after = of(&remaining.with_profile(id, ProfileRow { domain, ..row.clone() }), id);
+            let new_row = ProfileRow { domain, ..row.clone() };
+            let after = of(&remaining.with_profile(id, new_row.clone()), id);
             departure.changes.push(SurvivalChange { class: row.class.clone(), before: Some(of(layout, id)), after });
             if domain != row.domain {
-                departure.lowering.push(Operation::Profile(ProfileChange::Put {
-                    id,
-                    class: row.class.clone(),
-                    geometry: row.geometry,
-                    from: Some(row.geometry),
-                    allow_lower_redundancy: true,
-                    domain,
-                }));
+                departure.lowered.push((id, new_row));
             }
         }
         departure
     }
 
+    /// `layout` with the lowered failure domains.
+    pub fn apply_to(&self, mut layout: Layout) -> Layout {
+        for (id, row) in &self.lowered {
+            layout = layout.with_profile(*id, row.clone());
+        }
+        layout
+    }
+
     /// The operations that must accompany the departure. Fails if it lowers a failure domain without consent.
     pub fn confirm(self, allow_lower_redundancy: bool) -> Result<Vec<Operation>> {
-        let lowered = self.changes.iter().find_map(|change| Some((&change.class, change.lost_domain()?)));
-        match lowered {
-            Some((class, domain)) if !allow_lower_redundancy => Err(conflict(format_args!(
-                "{class} would no longer survive the loss of a {domain}, and this was not confirmed"
-            ))),
-            _ => Ok(self.lowering),
+        for change in &self.changes {
+            if !allow_lower_redundancy && let Some(domain) = change.lost_domain() {
+                return Err(conflict(format_args!(
+                    "{} would no longer survive the loss of a {domain}, and this was not confirmed",
+                    change.class
+                )));
+            }
         }
+        let lower = |(id, row): (ProfileId, ProfileRow)| {
+            Operation::Profile(ProfileChange::Put {
+                id,
+                class: row.class,
+                geometry: row.geometry,
+                from: Some(row.geometry),
+                allow_lower_redundancy: true,
+                domain: row.domain,
+            })
+        };
+        Ok(self.lowered.into_iter().map(lower).collect())
     }
 }
 

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_core::geometry::POSITIONS_MAX;
-use cairn_core::{Clock, DriveId, Drives, Geometry};
+use cairn_core::{Clock, DriveId, Drives, FailureDomain, Geometry};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Row, RowError, RowSource};
 
+use crate::plan::spread::Spreader;
 use crate::scan::{drive_states, standard_geometry, stripe_page};
 use crate::throttle::headroom::spare_bytes;
 
@@ -113,6 +114,42 @@ pub fn describe(rows: &impl RowSource, drives: &BTreeSet<DriveId>) -> Result<Dra
         free_bytes: 0,
         survives_drives: standard_geometry(rows)?.tolerance(),
     })
+}
+
+/// The part of a drain that re-encodes whole stripes, because their chunks have no other drive within their failure domain's limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Reencoding {
+    pub stripes: u64,
+    /// The size of their chunks on the draining drives, which are not copied.
+    pub draining_bytes: u64,
+    /// The size of the narrower stripes that replace them.
+    pub written_bytes: u64,
+}
+
+/// Finds the stripes that repair would re-encode, given a `spreader` in whose layout the drives are already draining.
+pub async fn reencoding(rows: &(impl RowSource + Sync), spreader: &Spreader) -> Result<Reencoding, RowError> {
+    let layout = spreader.layout();
+    let mut found = Reencoding::default();
+    if layout.profiles().all(|(id, _)| layout.scheme(id).domain == FailureDomain::Drive) {
+        return Ok(found);
+    }
+    let mut after = None;
+    loop {
+        let page = stripe_page(rows, after)?;
+        for (_, row) in &page {
+            let Some(narrowed) = spreader.narrowed_for_drain(row) else { continue };
+            let draining = row.positions.iter().filter(|placed| layout.is_draining(placed.drive)).count();
+            let chunk_bytes = row.shape.data_bytes().div_ceil(narrowed.geometry.k() as u64);
+            found.stripes += 1;
+            found.draining_bytes += draining as u64 * u64::from(row.shape.chunk_bytes);
+            found.written_bytes += narrowed.geometry.positions() as u64 * chunk_bytes;
+        }
+        after = match page.last() {
+            Some((last, _)) => Some(*last),
+            None => return Ok(found),
+        };
+        tokio::task::yield_now().await;
+    }
 }
 
 /// The widest geometry among the stripes on these drives and the STANDARD profile.

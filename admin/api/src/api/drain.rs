@@ -37,6 +37,12 @@ pub struct DrainPlan {
     pub drives_remaining: usize,
     /// The space available on those drives.
     pub headroom_bytes: u64,
+    /// The stripes that are re-encoded instead, because no remaining drive can take their chunk within their failure domain's limit.
+    #[serde(default)]
+    pub reencoded_stripes: u64,
+    /// The size of the narrower stripes that replace them.
+    #[serde(default)]
+    pub reencoded_bytes: u64,
     /// The estimated duration, from the recent repair rate or else the drives' read rate; null if neither is known.
     pub seconds: Option<u64>,
     /// How many drives can fail during and after the drain.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use cairn_core::FailureDomain;
 
+use crate::api::drive::DriveState;
 use crate::api::node::Node;
 use crate::api::status::{ClusterStatus, Usage};
 use crate::format::{bytes, counted};
@@ -11,6 +12,16 @@ use crate::format::{bytes, counted};
 /// How many more bytes of objects fit in STANDARD.
 pub fn usable_bytes(status: &ClusterStatus) -> Option<u64> {
     status.classes.get("STANDARD")?.usable_bytes
+}
+
+/// Whether a cluster refuses uploads to STANDARD, because too few drives work for even the narrowest stripe. A standalone server
+/// writes plain copies in that case.
+pub fn lacks_drives_for_uploads(status: &ClusterStatus) -> bool {
+    let Some(standard) = status.classes.get("STANDARD").and_then(|usage| usage.survival.as_ref()) else {
+        return false;
+    };
+    let working = status.drives.iter().filter(|drive| drive.state == DriveState::Active && !drive.has_failed());
+    !status.is_standalone() && working.count() <= standard.drives
 }
 
 /// The free space that STANDARD cannot use, because it is on too few drives for a stripe. `None` if it is at most 5% of all free

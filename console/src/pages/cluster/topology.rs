@@ -59,6 +59,10 @@ fn drain_plan(plan: &DrainPlan) -> Markup {
                 dt { "Data that stays" } dd { (data) }
             } @else {
                 dt { "Data to move" } dd { (data) }
+                @if plan.reencoded_stripes > 0 {
+                    dt { "Data to re-encode" }
+                    dd { (counted(plan.reencoded_stripes, "stripe")) ", which then take " (bytes(plan.reencoded_bytes)) }
+                }
                 dt { "Destination" }
                 dd { (counted(plan.drives_remaining, "other drive")) " with " (bytes(plan.headroom_bytes)) " free" }
                 @if let Some(seconds) = plan.seconds { dt { "Duration" } dd { (duration::estimate(seconds)) } }

@@ -8,6 +8,7 @@ use cairn_admin_api::api::problem::{Problem, ProblemKind, Severity};
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, Verdict};
+use cairn_admin_api::format::capacity;
 use cairn_core::fault::FaultKind;
 
 use super::drives::{self, is_on_live_node, repair_step};
@@ -161,8 +162,11 @@ pub(super) fn messages(findings: &[&SafetyFinding]) -> Vec<String> {
 
 /// What follows from the failure of a node or a drive, as the end of a sentence.
 pub(super) fn consequence(status: &ClusterStatus) -> &'static str {
+    let refuses_uploads = capacity::lacks_drives_for_uploads(status);
     match status.verdict().level {
+        level if level < SafetyLevel::AtRisk && refuses_uploads => "so uploads are refused",
         level if level < SafetyLevel::AtRisk => "so redundancy is reduced",
+        SafetyLevel::AtRisk if refuses_uploads => "so uploads are refused, and one more failure can lose data",
         SafetyLevel::AtRisk => "so one more failure can lose data",
         _ => "and some data may depend on it",
     }
