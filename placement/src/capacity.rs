@@ -105,6 +105,7 @@ fn total(sizes: impl Iterator<Item = u64>) -> u64 {
 #[cfg(test)]
 mod tests {
     use cairn_core::NodeId;
+    use cairn_core::entropy::{Entropy as _, SeededEntropy};
     use cairn_core::ring::RingDrive;
     use cairn_core::units::GIB;
 
@@ -145,6 +146,44 @@ mod tests {
         // On one node, a sixth of the stripes is on the two small drives: 1200 / (7 / 6) is 1029.
         let (usable, _) = capacity("1+1", &[&[600, 600, 1200]], |drive| drive);
         assert!(usable.abs_diff(1029) < 40, "{usable}");
+    }
+
+    /// An upper bound on the data that any placement can store, for nodes with this many drives of this size.
+    fn optimum(geometry: Geometry, nodes: &[(u64, u64)]) -> u64 {
+        let parity = geometry.parity() as u64;
+        // If all stripes together put `height` on a drive that has a chunk of each, a node can hold `parity` times as much.
+        let data = |height: u64| {
+            let held: u64 = nodes.iter().map(|&(drives, size)| (drives * size.min(height)).min(parity * height)).sum();
+            held.min(geometry.positions() as u64 * height).saturating_sub(parity * height)
+        };
+        (1..nodes.iter().map(|(drives, size)| drives * size).sum()).map(data).max().unwrap()
+    }
+
+    #[test]
+    fn unequal_nodes_store_nearly_as_much_as_the_default_profile_allows() {
+        let random = SeededEntropy::new(134);
+        let pick = |choices: &[u64]| choices[random.next_u64() as usize % choices.len()];
+        let node = |_| (pick(&[1, 1, 2, 2, 3, 4, 6, 12]), pick(&[100, 100, 200, 400, 800]));
+        let drawn = (0..40).map(|_| Vec::from_iter((0..pick(&[3, 4, 5, 6, 8])).map(node)));
+        for nodes in drawn.chain([vec![(4, 100), (1, 100), (1, 100), (1, 100)]]) {
+            let mut members = Vec::new();
+            let mut space = BTreeMap::new();
+            for (&(drives, size), node) in nodes.iter().zip(0..) {
+                for _ in 0..drives {
+                    let drive = DriveId(members.len() as u64);
+                    members.push(RingDrive { drive, node: NodeId(node), zone: String::new(), weight: size as u32 });
+                    space.insert(drive, DriveSpace { filesystem: drive, free_bytes: size * GIB });
+                }
+            }
+            let ring = Ring::new(members);
+            let scheme = ring.shape(&|_| true).default_scheme();
+            let written = |with_room: &BTreeMap<DriveId, DriveSpace>| {
+                ring.shape(&|drive| with_room.contains_key(&drive)).fit(scheme).map(|it| it.geometry)
+            };
+            let stored = estimate(&ring, scheme.geometry.tolerance(), &written, space).usable_bytes / GIB;
+            let best = optimum(scheme.geometry, &nodes);
+            assert!(stored * 100 >= best * 85, "{} on {nodes:?} stores {stored} of {best}", scheme.geometry);
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::domain::Survived;
+use cairn_core::domain::{Limits, Survived};
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::Mutex;
 use cairn_core::ring::RingDrive;
@@ -498,7 +498,7 @@ impl Layout {
     }
 
     fn is_sufficient(&self, class: &UsableDrives, all: &UsableDrives, wanted: Scheme) -> bool {
-        let (Some(own), Some(possible)) = (self.survived(class.iter(), wanted), self.survived(all.iter(), wanted))
+        let (Some(own), Some(possible)) = (self.survived_at_best(class, wanted), self.survived_at_best(all, wanted))
         else {
             return false;
         };
@@ -509,15 +509,27 @@ impl Layout {
     pub fn loses_failure_domains(&self, from: ProfileId, to: ProfileId) -> bool {
         let [before, after] = [from, to].map(|profile| {
             let (_, drives) = self.select(profile, self.active.all(), 0);
-            self.survived(drives.iter(), self.scheme(profile)).unwrap_or_default()
+            self.survived(profile, drives.iter(), self.scheme(profile))
         });
         !after.is_at_least(before)
     }
 
-    /// What a new stripe on these drives survives. `None` if the drives are too few.
-    pub fn survived(&self, drives: impl IntoIterator<Item = DriveId>, wanted: Scheme) -> Option<Survived> {
+    /// The [limits](Ring::limits) of a new stripe of the profile on drives of this shape. `None` if they are too few.
+    pub fn limits(&self, profile: ProfileId, shape: &ClusterShape, geometry: Geometry) -> Option<Limits> {
+        self.ring_of(profile).unwrap_or_else(|| self.ring()).limits(shape, geometry)
+    }
+
+    /// What a new stripe of the profile survives on these drives, if the profile has the scheme `wanted`.
+    pub fn survived(&self, profile: ProfileId, drives: impl IntoIterator<Item = DriveId>, wanted: Scheme) -> Survived {
         let shape = self.shape(drives);
-        shape.survived(shape.fit_or_lower(wanted)?.geometry)
+        let Some(Scheme { geometry, .. }) = shape.fit_or_lower(wanted) else { return Survived::default() };
+        self.limits(profile, &shape, geometry).map(|limits| limits.survived(geometry)).unwrap_or_default()
+    }
+
+    /// What a stripe survives if it is spread as widely as these drives allow. `None` if they are too few.
+    fn survived_at_best(&self, drives: &UsableDrives, wanted: Scheme) -> Option<Survived> {
+        let shape = self.shape(drives.iter());
+        shape.survived_at_best(shape.fit_or_lower(wanted)?.geometry)
     }
 
     /// Excludes the `avoided` drives, unless stripes would then tolerate fewer node or zone failures, or not fit at
@@ -527,7 +539,7 @@ impl Layout {
             return usable;
         }
         let fewer = usable.clone().without(avoided);
-        match self.survived(fewer.iter(), wanted).zip(self.survived(usable.iter(), wanted)) {
+        match self.survived_at_best(&fewer, wanted).zip(self.survived_at_best(&usable, wanted)) {
             Some((without, with)) if without.is_at_least(with) => fewer,
             _ => usable,
         }

@@ -192,7 +192,10 @@ pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
             match (reports.drives.first(), reports.unreachable.first_key_value()) {
                 (Some(report), _) => output::print(connection.json, report, render_location(report))?,
                 (None, Some((node, error))) => anyhow::bail!("the drive's node {node} is unreachable: {error}"),
-                (None, None) => anyhow::bail!("no node has drive {drive} open"),
+                (None, None) => anyhow::bail!(
+                    "no node has drive {drive} open. If its disk has failed, `findmnt --target PATH` on its machine shows the \
+                     device, and `lsblk -o NAME,SERIAL` the serial number"
+                ),
             }
         }
     }

@@ -271,7 +271,7 @@ fn render_plan(plan: &ProfilePlan) -> String {
         && after.nodes.is_some()
     {
         let [before, after] = [before, after].map(|it| safety::profile_tolerance(it.drives, Some(it)));
-        text.line(format!("  it survives the loss of {before} now, and of {after} afterwards"));
+        text.line(format!("  a new object survives the loss of {before} now, and of {after} afterwards"));
     }
     if plan.loses_failure_domains {
         text.line("  it then survives FEWER FAILURES OF NODES OR ZONES THAN NOW; a larger share of parity avoids that");

@@ -289,11 +289,11 @@ fn nodes_summary(status: &ClusterStatus) -> String {
         0 => String::new(),
         count => format!(" ({count} storage-only)"),
     };
+    let needs_every_node = capacity::node_needed_for_uploads(status).is_some()
+        || status.verdict().findings.iter().any(|it| it.kind == FindingKind::WritesNeedEveryNode);
     let writes = match margin.nodes.unwrap_or(0) {
         0 => "writes stop if a voter fails".to_owned(),
-        _ if status.verdict().findings.iter().any(|it| it.kind == FindingKind::WritesNeedEveryNode) => {
-            "uploads can stop if one fails".to_owned()
-        }
+        _ if needs_every_node => "uploads can stop if one fails".to_owned(),
         nodes => format!("writes survive the loss of {nodes} more{}", alternatives(&[(margin.zones, "zone")])),
     };
     format!(

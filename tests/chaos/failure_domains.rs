@@ -216,8 +216,7 @@ fn default_and_recommendation_survive_the_largest_of_unequal_nodes() {
     site.add_node(6);
     site.wait_until_healthy();
     let listed = site.testbed.run_ok("one", "cairn profile ls");
-    // 6+3 would fit, but survive one node where 2+2 now survives two.
-    assert!(listed.contains("any 2 nodes") && !listed.contains("is recommended"), "{listed}");
+    assert!(listed.contains("6+3 is recommended") && !listed.contains("8+4"), "{listed}");
     let (plan, _) = site.testbed.run("one", "cairn profile set-default 8+4");
     assert!(plan.contains("WILL NO LONGER BE PROTECTED against the loss of a node"), "{plan}");
 }

@@ -100,6 +100,8 @@ impl Survived {
 }
 
 impl Limits {
+    const ONE: Self = Self { zone: 1, node: 1 };
+
     /// What every stripe within these limits survives, if its chunks are [arranged](crate::Ring::arrange).
     pub fn survived(self, geometry: Geometry) -> Survived {
         // A local reconstruction code can lose as many chunks as it has parity, but only in one domain.
@@ -224,21 +226,45 @@ impl ClusterShape {
         candidates.into_iter().find(|scheme| scheme.domain >= FailureDomain::Node)
     }
 
-    /// The smallest limits, for zones and then for nodes, within which a stripe fits. A smaller limit for zones is never chosen
-    /// if the stripe would then not survive a node. `None` if the drives are too few.
-    pub fn limits(&self, geometry: Geometry) -> Option<Limits> {
+    /// The smallest limits from `least` on, for zones and then for nodes, within which a stripe fits. A smaller limit for zones is
+    /// never chosen if the stripe would then not survive a node. `None` if the drives are too few.
+    pub(crate) fn limits(&self, geometry: Geometry, least: Limits) -> Option<Limits> {
         let positions = geometry.positions();
         let survives_node = self.holds(Scheme { geometry, domain: FailureDomain::Node });
         let node_max = if survives_node { geometry.parity() } else { positions };
-        let zone = (1..=positions).find(|&zone| self.width(Limits { zone, node: node_max }) >= positions)?;
-        let node = (1..=node_max).find(|&node| self.width(Limits { zone, node }) >= positions)?;
+        let zone = (least.zone..=positions).find(|&zone| self.width(Limits { zone, node: node_max }) >= positions)?;
+        let node = (least.node.min(zone)..=node_max).find(|&node| self.width(Limits { zone, node }) >= positions)?;
         Some(Limits { zone, node })
     }
 
-    /// What a new stripe of this geometry survives at least. `None` if the drives are too few.
-    pub fn survived(&self, geometry: Geometry) -> Option<Survived> {
-        Some(self.limits(geometry)?.survived(geometry))
+    /// What a stripe of this geometry survives if it is spread as widely as possible. `None` if the drives are too few.
+    pub fn survived_at_best(&self, geometry: Geometry) -> Option<Survived> {
+        Some(self.limits(geometry, Limits::ONE)?.survived(geometry))
     }
+}
+
+/// The drives of one node or zone.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DomainSize {
+    pub drives: usize,
+    pub weight: u64,
+}
+
+/// The smallest limit that lets the largest of the `domains` take its share of the data. It never exceeds the parity.
+///
+/// With one chunk on each of four nodes, a node that is four times as large as the others could use only a quarter of its space.
+/// A limit is too small if it costs more than a tenth of the data that the largest limit would allow.
+pub(crate) fn least_limit(domains: &[DomainSize], geometry: Geometry) -> usize {
+    let Some(largest) = domains.iter().max_by_key(|domain| domain.weight) else { return 1 };
+    let total: u64 = domains.iter().map(|domain| domain.weight).sum();
+    let positions = geometry.positions();
+    // The data that fits is bounded by all space, and by the space for the chunks that the largest domain may not take.
+    let capacity = |limit: usize| {
+        let by_others = (total - largest.weight) as f64 / (positions - limit) as f64;
+        by_others.min(total as f64 / positions as f64)
+    };
+    let limit_max = geometry.parity().min(largest.drives).max(1);
+    (1..limit_max).find(|&limit| capacity(limit) >= 0.9 * capacity(limit_max)).unwrap_or(limit_max)
 }
 
 #[cfg(test)]
@@ -307,6 +333,22 @@ mod tests {
     #[test]
     fn balance_between_zones_never_costs_the_survival_of_a_node() {
         let shape = ClusterShape::new([("a", 6), ("b", 6), ("b", 6)]);
-        assert_eq!(shape.limits("8+4".parse().unwrap()), Some(Limits { zone: 8, node: 4 }));
+        assert_eq!(shape.limits("8+4".parse().unwrap(), Limits::ONE), Some(Limits { zone: 8, node: 4 }));
+    }
+
+    #[test]
+    fn limit_is_raised_only_for_a_much_larger_domain() {
+        let table: [(&str, &[usize], usize); 6] = [
+            ("2+2", &[4, 1, 1, 1], 2),
+            ("2+2", &[9, 8, 8, 8], 1),
+            ("2+2", &[8, 8, 8, 8, 1], 1),
+            ("2+1", &[4, 1, 1], 1),
+            ("8+4", &[24, 2, 2, 2, 2, 2, 2], 4),
+            ("8+4", &[12], 1),
+        ];
+        for (geometry, nodes, expected) in table {
+            let sizes = Vec::from_iter(nodes.iter().map(|&drives| DomainSize { drives, weight: drives as u64 }));
+            assert_eq!(least_limit(&sizes, geometry.parse().unwrap()), expected, "{geometry} on {nodes:?}");
+        }
     }
 }

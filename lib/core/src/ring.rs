@@ -5,9 +5,9 @@
 //! share.
 //!
 //! Positions are spread over zones first, then nodes, then drives. The limit per zone, and within it per node, is the
-//! [smallest](ClusterShape::limits) that lets all positions be placed, which minimizes the effect of losing either. The limits
-//! are nested, so taking the first drives that fit is a greedy choice over a matroid: it always succeeds, and adding or removing one
-//! drive changes at most one drive of a stripe.
+//! [smallest](Ring::limits) that lets all positions be placed and the largest domain be filled, which minimizes the effect of
+//! losing either. The limits are nested, so taking the first drives that fit is a greedy choice over a matroid: it always succeeds,
+//! and adding or removing one drive changes at most one drive of a stripe.
 //!
 //! ```text
 //!        stripe
@@ -22,7 +22,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::{ClusterShape, FailureDomain, Limits, Scheme};
+use crate::domain::{ClusterShape, DomainSize, FailureDomain, Limits, Scheme, least_limit};
 use crate::geometry::Geometry;
 use crate::ids::{DriveId, NodeId, StripeId};
 use crate::lock::RwLock;
@@ -74,6 +74,7 @@ struct Member {
     id: DriveId,
     node: u32,
     zone: u32,
+    weight: u32,
 }
 
 impl Ring {
@@ -97,6 +98,7 @@ impl Ring {
                 id: drive.drive,
                 node: number(nodes.binary_search(&(drive.zone.as_str(), drive.node))),
                 zone: number(zones.binary_search(&drive.zone.as_str())),
+                weight: drive.weight,
             })
             .collect();
 
@@ -128,7 +130,23 @@ impl Ring {
         ClusterShape::new(self.node_zones.iter().zip(node_drives))
     }
 
-    /// Chooses a distinct drive for each position, spread as widely as the usable drives allow. If they
+    /// The most chunks that a new stripe has in any zone and on any node, if `usable` is the shape of the usable drives. `None` if
+    /// those are too few.
+    ///
+    /// The sizes of the domains are those of the whole ring, so that the limits do not become smaller while a large node is down.
+    pub fn limits(&self, usable: &ClusterShape, geometry: Geometry) -> Option<Limits> {
+        let mut zones = vec![DomainSize::default(); self.zones];
+        let mut nodes = vec![DomainSize::default(); self.node_zones.len()];
+        for drive in &self.drives {
+            for size in [&mut zones[drive.zone as usize], &mut nodes[drive.node as usize]] {
+                size.drives += 1;
+                size.weight += u64::from(drive.weight);
+            }
+        }
+        usable.limits(geometry, Limits { zone: least_limit(&zones, geometry), node: least_limit(&nodes, geometry) })
+    }
+
+    /// Chooses a distinct drive for each position, within the [limits](Self::limits) of the usable drives. If they
     /// [hold](ClusterShape::holds) the geometry for a failure domain, the [arranged](Self::arrange) stripe survives that domain.
     pub fn place(
         &self,
@@ -152,7 +170,7 @@ impl Ring {
         if let Some(limits) = self.limits.read().get(&geometry) {
             return *limits;
         }
-        let limits = self.shape(&|_| true).limits(geometry);
+        let limits = self.limits(&self.shape(&|_| true), geometry);
         self.limits.write().insert(geometry, limits);
         limits
     }
@@ -168,7 +186,7 @@ impl Ring {
         let free: Vec<bool> = self.drives.iter().map(|drive| usable(drive.id)).collect();
         let shape = self.shape(&|drive| self.index_of(drive).is_some_and(|index| free[index]));
         let wanted = geometry.positions();
-        let limits = shape.limits(geometry).ok_or(TooFewDrives { wanted, usable: shape.drives() })?;
+        let limits = self.limits(&shape, geometry).ok_or(TooFewDrives { wanted, usable: shape.drives() })?;
         let placed = self.select(self.walk(stripe), wanted, limits, |owner| free[owner]);
         Ok(placed.expect("the limits were chosen so that every position finds a drive"))
     }

@@ -624,7 +624,7 @@ impl Pipeline {
     /// Stops the log and fails all pending and future appends.
     fn stop(&mut self, too_few: TooFewDrives, effects: &mut Effects) {
         let error = OpLogError::Stopped { too_few, failed: self.failed.clone() };
-        tracing::error!(%error, "the operation log lost its write quorum; repair the drives or free space, then restart the node");
+        tracing::error!(%error, "the operation log lost its write quorum. If the node does not recover by itself, repair the drives or free space, and restart it");
         let waiting = self.in_flight.drain(..).flat_map(|group| group.callbacks);
         let waiting = waiting.chain(self.queue.drain(..).map(|request| request.callback));
         effects.callbacks.extend(waiting.map(|callback| (callback, Err(error.clone()))));

@@ -78,8 +78,9 @@ pub(super) async fn add(
 }
 
 pub(super) async fn add_locally(adder: Option<&DriveAdder>, request: AddDriveRequest) -> Result<AddedDrive> {
-    let adder =
-        adder.ok_or_else(|| conflict("this node stores no data: its configuration lacks the role `storage`"))?;
+    let adder = adder.ok_or_else(|| {
+        conflict("the node stores no chunks: add the role `storage` to its configuration, and restart it")
+    })?;
     if !request.path.is_absolute() {
         return Err(invalid("path must be the absolute path of a directory"));
     }

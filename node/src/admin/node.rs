@@ -26,9 +26,9 @@ pub(super) async fn set_zone(nodes: Arc<NodeDirectory>, request: SetZoneRequest)
     // Until the first bucket is created, STANDARD adapts to the zones.
     if !allow_lower_redundancy && ClusterRow::require(&view, &())?.buckets_created > 0 {
         let layout = Layout::read(&view)?;
-        if let Some(change) = survival::first_narrowed(&layout, &layout.with_zone(id, zone.clone())) {
+        if let Some(change) = survival::first_weakened(&layout, &layout.with_zone(id, zone.clone())) {
             return Err(conflict(format_args!(
-                "the zones would be too few or too small for {}, so nothing was changed: {}. To proceed, use --yes",
+                "{} would have fewer or smaller zones, so nothing was changed: {}. To proceed, use --yes",
                 change.class,
                 safety::change_lines(&change).join("; ")
             )));

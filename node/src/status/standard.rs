@@ -127,7 +127,7 @@ pub fn recommend(layout: &Layout, space: &BTreeMap<DriveId, DriveSpace>) -> Opti
     let may_share = from.tolerance() > 0 && (2..space.len()).contains(&filesystems);
     // Do not recommend replacing a local reconstruction code: it is never a default, so an operator has chosen it.
     let has_outgrown = to.positions() > from.positions() && from.local_groups() == 0;
-    let [before, after] = [current, default].map(|it| layout.survived(space.keys().copied(), it).unwrap_or_default());
+    let [before, after] = [current, default].map(|it| layout.survived(ProfileId::STANDARD, space.keys().copied(), it));
     let is_safe = !may_share && default.domain >= current.domain && after.is_at_least(before);
     if has_outgrown && improves(from, to) && is_safe {
         return Some(default);

@@ -22,9 +22,10 @@ pub(super) const NODES_MIN: usize = 3;
 /// a stripe ceases to survive them as soon as a drive is full.
 pub fn of(layout: &Layout, profile: ProfileId) -> Survival {
     let wanted = layout.scheme(profile);
-    let shape = layout.shape(layout.expected_drives_of(profile));
+    let drives = layout.expected_drives_of(profile);
+    let shape = layout.shape(drives.iter().copied());
     let geometry = shape.fit_or_lower(wanted).unwrap_or(wanted).geometry;
-    let survived = shape.survived(geometry).unwrap_or_default();
+    let survived = layout.survived(profile, drives, wanted);
     Survival {
         geometry: geometry.to_string(),
         domain: wanted.domain,
@@ -36,14 +37,20 @@ pub fn of(layout: &Layout, profile: ProfileId) -> Survival {
     }
 }
 
-/// The first profile with a stored failure domain whose stripes are narrower in `after`, or no longer survive that domain.
-pub fn first_narrowed(before: &Layout, after: &Layout) -> Option<SurvivalChange> {
-    let width = |layout: &Layout, id| {
-        layout.shape(layout.expected_drives_of(id)).fit(layout.scheme(id)).map(|it| it.geometry.k())
-    };
-    let (id, row) =
-        before.profiles().find(|(id, row)| row.domain.is_some() && width(after, *id) < width(before, *id))?;
-    Some(SurvivalChange { class: row.class.clone(), before: Some(of(before, id)), after: of(after, id) })
+/// The first profile for zones that a change of a node's zone weakens: it has fewer zones or narrower stripes in `after`, or its
+/// uploads then stop with a zone.
+pub fn first_weakened(before: &Layout, after: &Layout) -> Option<SurvivalChange> {
+    for (id, row) in before.profiles().filter(|(_, row)| row.domain == Some(FailureDomain::Zone)) {
+        let scheme = before.scheme(id);
+        let [old, new] = [before, after].map(|layout| layout.shape(layout.expected_drives_of(id)));
+        let width = |shape: &ClusterShape| shape.fit(scheme).map(|fitted| fitted.geometry.k());
+        let stops_uploads = old.stays_writable(scheme) && !new.stays_writable(scheme);
+        if new.zones() < old.zones() || width(&new) < width(&old) || stops_uploads {
+            let class = row.class.clone();
+            return Some(SurvivalChange { class, before: Some(of(before, id)), after: of(after, id) });
+        }
+    }
+    None
 }
 
 /// The failure domain that a profile keeps when its drives shrink to `remaining`.

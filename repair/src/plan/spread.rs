@@ -6,7 +6,8 @@
 //!
 //! A stripe is **exposed** if it does not survive the failure domain of its profile. That happens if it was written or rebuilt
 //! while too few nodes or zones were up. A plan is made only if it reaches its goal, and no step of it lowers the number of nodes or
-//! zones that the stripe survives. Spreading therefore ends, and can be interrupted after any step.
+//! zones that the stripe survives, except that a stripe may give up a second node to survive a zone. Spreading therefore ends, and
+//! can be interrupted after any step.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,6 +41,32 @@ pub struct FreeSpace {
     /// Until only the clients' margin is left. This limits the copies that a failure domain requires, because they take only the
     /// space that the write would have taken with all nodes up.
     pub spare_bytes: u64,
+}
+
+/// What a plan makes a stripe survive.
+#[derive(Debug, Clone, Copy)]
+enum Goal {
+    Required(FailureDomain),
+    /// As much as a new stripe would.
+    Optional(Survived),
+}
+
+impl Goal {
+    fn survived(self) -> Survived {
+        match self {
+            Self::Required(domain) => Survived::required_by(domain),
+            Self::Optional(survived) => survived,
+        }
+    }
+
+    /// Whether a step may change what the stripe survives from `before` to `after`.
+    fn allows(self, before: Survived, after: Survived) -> bool {
+        match self {
+            // The only zone with space for a chunk may have a single node, which then holds two.
+            Self::Required(FailureDomain::Zone) => after.nodes >= before.nodes.min(1) && after.zones >= before.zones,
+            Self::Required(_) | Self::Optional(_) => after.is_at_least(before),
+        }
+    }
 }
 
 /// Why an exposed stripe can be neither copied nor re-encoded now.
@@ -142,7 +169,7 @@ impl Spreader {
         self.exposed_to(row).into_iter().find_map(|domain| {
             let zone = if domain == FailureDomain::Zone { parity } else { positions };
             let limits = Limits { zone, node: parity };
-            self.moves(stripe, row, limits, Survived::required_by(domain), &|drive| self.has_spare(row, drive))
+            self.moves(stripe, row, limits, Goal::Required(domain), &|drive| self.has_spare(row, drive))
         })
     }
 
@@ -153,9 +180,10 @@ impl Spreader {
         }
         let profile = row.profile();
         let geometry = row.shape.geometry;
-        let tightest = || self.layout.shape(self.drives_with_room(profile, 1)).limits(geometry);
+        let tightest = || self.layout.limits(profile, &self.layout.shape(self.drives_with_room(profile, 1)), geometry);
         let limits = (*self.tightest.lock().entry((profile, geometry)).or_insert_with(tightest))?;
-        let moves = self.moves(stripe, row, limits, limits.survived(geometry), &|drive| self.has_room(row, drive));
+        let goal = Goal::Optional(limits.survived(geometry));
+        let moves = self.moves(stripe, row, limits, goal, &|drive| self.has_room(row, drive));
         moves.filter(|moves| !moves.is_empty())
     }
 
@@ -165,19 +193,19 @@ impl Spreader {
         stripe: StripeId,
         row: &StripeRow,
         limits: Limits,
-        goal: Survived,
+        goal: Goal,
         has_space: &dyn Fn(DriveId) -> bool,
     ) -> Option<Vec<PositionMove>> {
         let geometry = row.shape.geometry;
         let mut drives = drives_of(row);
         let mut moves: Vec<PositionMove> = Vec::new();
-        while !self.survived(geometry, &drives).is_at_least(goal) {
+        while !self.survived(geometry, &drives).is_at_least(goal.survived()) {
             let unmoved = (0..drives.len() as u8).filter(|&position| moves.iter().all(|it| it.position != position));
             let mut steps = unmoved.filter_map(|position| {
                 let to = self.target(stripe, row, &drives, position, limits, has_space)?;
                 let mut after = drives.clone();
                 after[usize::from(position)] = to;
-                let is_safe = self.survived(geometry, &after).is_at_least(self.survived(geometry, &drives));
+                let is_safe = goal.allows(self.survived(geometry, &drives), self.survived(geometry, &after));
                 is_safe.then_some((PositionMove { position, to: Some(to) }, after))
             });
             // With local groups, it matters which of a domain's chunks leaves.

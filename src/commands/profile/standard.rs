@@ -68,7 +68,7 @@ fn render(change: &GeometryChange) -> String {
     }
     let outlook = match (&change.obstacle, change.data_bytes) {
         (Some(obstacle), _) => obstacle.clone(),
-        (None, 0) => "No existing data needs to be re-encoded.".to_owned(),
+        (None, 0) => "The change re-encodes no existing data.".to_owned(),
         (None, size) => format!("The change re-encodes about {}. Reads and writes continue.", bytes(size)),
     };
     table.render() + &output::escape(&outlook)

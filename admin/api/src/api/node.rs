@@ -182,7 +182,7 @@ pub struct SetZoneRequest {
     pub node: String,
     /// The zone name, at most 64 bytes.
     pub zone: String,
-    /// Confirms that a profile may get narrower stripes, or no longer survive the loss of a zone.
+    /// Confirms that a profile for zones may get fewer zones or narrower stripes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_lower_redundancy: bool,
 }

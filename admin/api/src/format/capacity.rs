@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::FailureDomain;
+use cairn_core::{FailureDomain, Geometry};
 
-use crate::api::drive::DriveState;
+use crate::api::drive::{Drive, DriveState};
 use crate::api::node::Node;
-use crate::api::status::{ClusterStatus, Usage};
+use crate::api::status::{ClusterStatus, Fullness, Usage};
 use crate::format::{bytes, counted};
 
 /// How many more bytes of objects fit in STANDARD.
@@ -17,11 +17,28 @@ pub fn usable_bytes(status: &ClusterStatus) -> Option<u64> {
 /// Whether a cluster refuses uploads to STANDARD, because too few drives work for even the narrowest stripe. A standalone server
 /// writes plain copies in that case.
 pub fn lacks_drives_for_uploads(status: &ClusterStatus) -> bool {
-    let Some(standard) = status.classes.get("STANDARD").and_then(|usage| usage.survival.as_ref()) else {
-        return false;
+    let Ok(standard) = status.standard.parse::<Geometry>() else { return false };
+    let working = status.drives.iter().filter(|drive| is_working(drive));
+    !status.is_standalone() && standard.narrowed_to(working.count()).is_none()
+}
+
+/// A node of a cluster without which uploads to STANDARD would stop, because too few other drives work and have room. `None` if
+/// they have stopped already.
+pub fn node_needed_for_uploads(status: &ClusterStatus) -> Option<&Node> {
+    let standard: Geometry = status.standard.parse().ok()?;
+    let is_full = |drive: &Drive| {
+        drive.out_of_space || status.capacity.drives.iter().any(|it| it.id == drive.id && it.state == Fullness::Full)
     };
-    let working = status.drives.iter().filter(|drive| drive.state == DriveState::Active && !drive.has_failed());
-    !status.is_standalone() && working.count() <= standard.drives
+    let writable: Vec<&Drive> = status.drives.iter().filter(|drive| is_working(drive) && !is_full(drive)).collect();
+    if status.is_standalone() || standard.narrowed_to(writable.len()).is_none() {
+        return None;
+    }
+    let left_without = |node: &Node| writable.iter().filter(|drive| drive.node != node.id).count();
+    status.nodes.iter().find(|node| standard.narrowed_to(left_without(node)).is_none())
+}
+
+fn is_working(drive: &Drive) -> bool {
+    drive.state == DriveState::Active && !drive.has_failed()
 }
 
 /// The free space that STANDARD cannot use, because it is on too few drives for a stripe. `None` if it is at most 5% of all free

@@ -136,7 +136,9 @@ fn step(status: &ClusterStatus) -> String {
     }
     let stripe_width = status.standard.parse::<Geometry>().map_or(usize::MAX, Geometry::positions);
     let has_room = status.classes.get("STANDARD").is_some_and(|usage| usage.has_room);
-    if !has_room && capacity::stranded_bytes(status).is_some() && capacity::stranded_advice(status).is_some() {
+    if status.nodes.iter().any(|node| node.drives > 0 && !node.responds()) {
+        steps.push("The free space of a node that is down cannot be used, so first start that node.".to_owned());
+    } else if !has_room && capacity::stranded_bytes(status).is_some() && capacity::stranded_advice(status).is_some() {
         // A rebalance would not help, because the limit of the failure domain keeps the chunks off the drives that have room.
         steps.push(format!("The free space is on too few nodes. To use it, run {}.", add_to_fullest_node(status)));
     } else if capacity.drives.len() > stripe_width

@@ -134,8 +134,15 @@ fn lacks_a_drive(status: &ClusterStatus) -> bool {
 
 fn step_for_lost(status: &ClusterStatus, drive: &Drive) -> String {
     let is_idle = status.repair.chunks_planned + status.repair.stripes_planned == 0;
-    if drive.replaced || !is_idle || status.data.stripes_to_reencode == 0 {
+    if !is_idle || status.data.stripes_to_reencode == 0 {
         return repair_step(status);
+    }
+    if drive.replaced {
+        let is_missing = |other: &&Drive| !other.replaced && (other.state == DriveState::Lost || other.has_failed());
+        return match status.drives.iter().find(is_missing) {
+            Some(other) => format!("The widest stripes are rebuilt once {} is back or replaced too.", other.label),
+            None => repair_step(status),
+        };
     }
     let is_whole_node = status.drives.iter().all(|it| it.node != drive.node || it.state == DriveState::Lost);
     let returned = match is_whole_node && drive.problem.is_none() && !status.is_standalone() {
@@ -172,6 +179,9 @@ fn step_for_failed(status: &ClusterStatus, drive: &Drive) -> String {
         ),
         None if fault == Some(FaultKind::Damaged) => format!(
             "{name} is damaged. Replace the drive: {replace}. To reuse the disk, check that `cairn unreadable` lists no objects, then empty the directory and pass it as DIR."
+        ),
+        None if is_empty && fault == Some(FaultKind::Unreachable) => format!(
+            "If you have just added {name}, check the status again in a minute. Otherwise check that its disk is mounted (`findmnt`), and restart its server once it is. If you have removed the disk, run `cairn drive drain {argument} --wait`, or {replace}."
         ),
         None if is_empty => format!(
             "{name} is missing, and has no data: check that its disk is mounted (`findmnt`), and restart its server once it is. If you have removed the disk, run `cairn drive drain {argument} --wait`, or {replace}."

@@ -5,7 +5,7 @@ use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{Degraded, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyMargin};
 use cairn_admin_api::format::advice::{ADD_DRIVE, add_to_fullest_node};
-use cairn_admin_api::format::{bytes, jobs};
+use cairn_admin_api::format::{bytes, capacity, jobs};
 use cairn_core::{FailureDomain, Scheme};
 use cairn_state_machine::batch::RELEASE_0_5_VERSION;
 use cairn_state_machine::rows::profile::ProfileId;
@@ -139,6 +139,12 @@ pub(super) fn check_profiles(seen: &Observations<'_>, metadata: SafetyMargin, fi
             if shape.stays_writable(shape.default_scheme()) {
                 remedy += &format!(" You can also run {}.", command(class, shape.default_scheme()));
             }
+            findings.add_with_remedy(FindingKind::WritesNeedEveryNode, Safe, message, remedy);
+        } else if *id == ProfileId::STANDARD
+            && let Some(node) = capacity::node_needed_for_uploads(seen.status)
+        {
+            let message = format!("uploads stop while node {} is down, because other drives are full", node.name());
+            let remedy = format!("Delete objects, or run {}.", add_to_fullest_node(seen.status));
             findings.add_with_remedy(FindingKind::WritesNeedEveryNode, Safe, message, remedy);
         }
     }

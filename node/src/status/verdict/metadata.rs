@@ -143,6 +143,7 @@ fn check_margin(seen: &Observations<'_>, has_log_failure: bool, findings: &mut F
         );
     } else if !has_failure && is_exact && survived < wanted && seen.plain_copies.is_none() {
         let message = match survived {
+            0 if nodes.len() > 1 => "one drive failure can stop the metadata, although the data has parity".to_owned(),
             0 => "the metadata has no redundancy, although the data has parity".to_owned(),
             _ => format!(
                 "the metadata survives the loss of {}, but the profiles provide for {wanted}",

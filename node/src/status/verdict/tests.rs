@@ -367,6 +367,19 @@ fn status_says_when_writes_need_every_node() {
 }
 
 #[test]
+fn full_drives_do_not_count_for_uploads_without_a_node() {
+    let with_full = |drives: usize| {
+        let fill = |status: &mut ClusterStatus| {
+            status.standard = "4+2".to_owned();
+            status.drives[..drives].iter_mut().for_each(|drive| drive.out_of_space = true);
+        };
+        verdict(fill, |_| {}).findings.iter().any(|finding| finding.kind == FindingKind::WritesNeedEveryNode)
+    };
+    // With four full drives, uploads have stopped already.
+    assert_eq!([0, 1, 2, 3, 4].map(with_full), [false, false, true, true, false]);
+}
+
+#[test]
 fn level_is_unknown_during_an_election() {
     assert_eq!(verdict(|status| status.metadata.leader = None, |_| {}).level, Unknown);
     assert_eq!(verdict(|_| {}, |seen| log(seen, "0").is_leader = false).level, Unknown);

@@ -201,7 +201,7 @@ problem_kinds! {
     /// docs/how-to/failure-domains.md.
     ProfileSurvivesNoNode = "profile-survives-no-node", "a profile does not survive the loss of a node";
 
-    /// The data survives the loss of any node, but without the largest one too few drives remain for a new
+    /// The data survives the loss of any node, but without one of them too few drives have room for a new
     /// stripe. Objects can then be read, but uploads are refused.
     ///
     /// Add drives to the other nodes. See docs/how-to/failure-domains.md.
