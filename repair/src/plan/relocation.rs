@@ -61,7 +61,8 @@ pub struct PositionMove {
 }
 
 /// Decides which chunks of a stripe without missing chunks must move, for a drain, for spreading or for rebalancing.
-pub(crate) struct Relocator<'a> {
+#[derive(Debug)]
+pub struct Relocator<'a> {
     pub states: &'a BTreeMap<DriveId, DriveRow>,
     pub draining: &'a BTreeSet<DriveId>,
     pub usable: &'a BTreeSet<DriveId>,
@@ -88,11 +89,10 @@ impl Relocator<'_> {
         if !self.may_improve {
             return None;
         }
+        // A rebalance also uses nearly full drives, and optional moves do not, so each could undo the other for ever.
         if self.rebalances {
             let moves = self.rebalancing_moves(spreader, stripe, row);
-            if !moves.is_empty() {
-                return Some((Priority::Rebalance, moves));
-            }
+            return if moves.is_empty() { None } else { Some((Priority::Rebalance, moves)) };
         }
         Some((Priority::Rebalance, spreader.optional_moves(stripe, row)?))
     }

@@ -1,6 +1,6 @@
 //! Tests of how stripes are made to survive the failure domain of their profile.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use cairn_core::{
 use cairn_placement::Layout;
 use cairn_repair::RepairConfig;
 use cairn_repair::plan::geometry::{Exposure, GeometryPolicy, ReshapeTarget, StripeAction};
-use cairn_repair::plan::relocation::PositionMove;
+use cairn_repair::plan::relocation::{PositionMove, Relocator};
 use cairn_repair::plan::spread::{FreeSpace, Obstacle, Spreader};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
-use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{MapRows, Row};
 
 const WRITE: WriteId = WriteId { session: SessionId(1), counter: 1 };
@@ -25,7 +25,10 @@ const STRIPE: StripeId = StripeId(WRITE);
 struct Cluster {
     profile: ProfileRow,
     drives: BTreeMap<DriveId, DriveRow>,
+    /// The zone of each node, as one letter.
+    zones: &'static str,
     full_node: Option<u64>,
+    nearly_full_drive: Option<DriveId>,
     is_nearly_full: bool,
 }
 
@@ -41,7 +44,9 @@ impl Cluster {
         Self {
             profile: ProfileRow { domain: Some(FailureDomain::Node), ..profile },
             drives,
+            zones: "",
             full_node: None,
+            nearly_full_drive: None,
             is_nearly_full: false,
         }
     }
@@ -55,10 +60,22 @@ impl Cluster {
         let mut rows = MapRows::default();
         rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), self.profile.encode());
         rows.0.extend(self.drives.iter().map(|(drive, row)| (DriveRow::key(drive), row.encode())));
+        for (node, zone) in (0..).zip(self.zones.chars()) {
+            let row = NodeRow {
+                zone: zone.into(),
+                joined: WallTime(0),
+                voter: None,
+                no_vote_since: None,
+                address: None,
+                name: None,
+            };
+            rows.0.insert(NodeRow::key(&NodeId(node)), row.encode());
+        }
         let layout = Layout::read(&rows).unwrap();
         let space = |drive: DriveId| {
             let spare_bytes = if Some(drive.0 / 100) == self.full_node { 0 } else { u64::MAX };
-            (drive, FreeSpace { spare_bytes, room_bytes: if self.is_nearly_full { 0 } else { spare_bytes } })
+            let is_nearly_full = self.is_nearly_full || self.nearly_full_drive == Some(drive);
+            (drive, FreeSpace { spare_bytes, room_bytes: if is_nearly_full { 0 } else { spare_bytes } })
         };
         let space = layout.active_drives().iter().map(space).collect();
         Spreader::new(Arc::new(layout), space)
@@ -223,4 +240,30 @@ fn copying_is_found_whenever_the_nodes_can_hold_a_reed_solomon_stripe() {
         }
     }
     assert!(spread > 50, "{spread}");
+}
+
+#[test]
+fn rebalance_ends_although_optional_moves_prefer_another_placement() {
+    let nearly_full_drive = Some(DriveId(101));
+    let cluster = Cluster { zones: "aabbbb", nearly_full_drive, ..Cluster::new("4+2", &[1, 2, 1, 2, 2, 2]) };
+    let spreader = cluster.spreader();
+    let relocator = Relocator {
+        states: &cluster.drives,
+        draining: &BTreeSet::new(),
+        usable: &cluster.drives.keys().copied().collect(),
+        spreader: Some(&spreader),
+        may_improve: true,
+        rebalances: true,
+    };
+    let mut disputed = 0;
+    for counter in 0..20 {
+        let id = StripeId(WriteId { counter, ..WRITE });
+        let mut row = stripe("4+2", on(&[1; 6]));
+        if let Some((_, moves)) = relocator.moves(id, &row) {
+            moves.iter().for_each(|step| row.positions[usize::from(step.position)].drive = step.to.unwrap());
+        }
+        assert_eq!(relocator.moves(id, &row), None, "stripe {counter}");
+        disputed += usize::from(spreader.optional_moves(id, &row).is_some());
+    }
+    assert!(disputed > 0);
 }
