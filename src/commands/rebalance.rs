@@ -164,7 +164,7 @@ fn render(plan: &RebalancePlan) -> String {
     let time =
         plan.seconds().map_or_else(String::new, |seconds| format!(", which takes {}", duration::estimate(seconds)));
     format!(
-        "{} of {} chunks ({}) will move{time}. Redundancy is not reduced.\n\n{}",
+        "{} of {} chunks ({}) will move{time}. All data keeps the protection of its profile.\n\n{}",
         plan.chunks_moving,
         plan.chunks,
         bytes(plan.bytes_moving),

@@ -221,9 +221,18 @@ impl ClusterShape {
     }
 
     /// A scheme that survives a node, for a profile that has `geometry` and survives only drives. It keeps the geometry if it can.
+    /// It keeps the parity too, because data that several objects share is never re-encoded with less.
     pub fn surviving_a_node(&self, geometry: Geometry) -> Option<Scheme> {
-        let candidates = [Scheme { geometry, domain: self.largest_domain(geometry) }, self.default_scheme()];
-        candidates.into_iter().find(|scheme| scheme.domain >= FailureDomain::Node)
+        let unchanged = Scheme { geometry, domain: self.largest_domain(geometry) };
+        if unchanged.domain >= FailureDomain::Node {
+            return Some(unchanged);
+        }
+        let default = self.default_scheme();
+        if default.domain >= FailureDomain::Node && default.geometry.tolerance() >= geometry.tolerance() {
+            return Some(default);
+        }
+        let narrowed = self.fit(Scheme { geometry, domain: FailureDomain::Node })?.geometry;
+        Some(Scheme { geometry: narrowed, domain: self.largest_domain(narrowed) })
     }
 
     /// The smallest limits from `least` on, for zones and then for nodes, within which a stripe fits. A smaller limit for zones is
@@ -314,6 +323,15 @@ mod tests {
         assert_eq!(domain(&[6, 6, 6], "1+0"), Drive);
         assert_eq!(domain(&[4, 4, 2], "6+3"), Drive);
         assert_eq!(domain(&[1; 5], "4+2"), Node, "3+2 is written for lack of drives");
+    }
+
+    #[test]
+    fn scheme_that_survives_a_node_keeps_the_parity() {
+        let better = |drives: &[usize], geometry: &str| nodes(drives).surviving_a_node(geometry.parse().unwrap());
+        assert_eq!(better(&[2, 2, 2], "2+2"), Some(scheme("2+2", Node)));
+        assert_eq!(better(&[4, 4, 2], "10+2"), Some(scheme("4+2", Node)));
+        assert_eq!(better(&[4, 4, 1, 1], "6+3"), Some(scheme("5+3", Node)));
+        assert_eq!(better(&[6, 0, 0], "4+2"), None);
     }
 
     #[test]

@@ -10,6 +10,8 @@ use cairn_admin_api::api::drive::{
     AddDriveRequest, AddedDrive, ClearedDrive, DriveLocation, DriveReport, DriveReports, DriveRequest, IdentifyRequest,
     Mount, PhysicalDisk, StartScrubRequest,
 };
+use cairn_admin_api::api::profile::SurvivalChange;
+use cairn_admin_api::format::safety;
 use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_cluster::Liveness;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
@@ -17,7 +19,9 @@ use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_jobs::error_chain;
 use cairn_metadata::trail::quote;
 use cairn_metadata::{Client, MetadataNode};
+use cairn_placement::Layout;
 use cairn_repair::scan::drive_states;
+use cairn_state_machine::rows::profile::ProfileId;
 use cairn_storage_node::device;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -30,8 +34,8 @@ use crate::drives::usage;
 use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::{ADD_DRIVE, CLEAR_DRIVE, DRIVE_OPERATION, FIND_UNREAD_DRIVE};
 use crate::peers::view::ClusterView;
-use crate::status::engine;
 use crate::status::nodes::NodeDirectory;
+use crate::status::{engine, survival};
 use crate::trail::record_request;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,6 +60,35 @@ enum DriveCommand {
 
 pub(super) async fn add(
     (adder, nodes): (Option<Arc<DriveAdder>>, Arc<NodeDirectory>),
+    request: AddDriveRequest,
+) -> Result<AddedDrive> {
+    if nodes.cluster.is_none() {
+        return add_on_its_node(adder, &nodes, request).await;
+    }
+    let before = Layout::read(&nodes.client.read_stale())?;
+    let mut added = add_on_its_node(adder, &nodes, request).await?;
+    // The drive has been added, so the request must not fail any more.
+    match lowered_survival(&nodes.client, &before).await {
+        Ok(notes) => added.notes.extend(notes),
+        Err(error) => added.notes.push(format!("cannot check what new data survives: {}", error.0)),
+    }
+    Ok(added)
+}
+
+/// Says what STANDARD survives before and after, if that is now fewer nodes or zones. A node that has become the largest may get more
+/// chunks of each stripe.
+async fn lowered_survival(client: &Client, before: &Layout) -> Result<Vec<String>> {
+    let after = survival::of(&Layout::read(&client.read().await?)?, ProfileId::STANDARD);
+    let before = survival::of(before, ProfileId::STANDARD);
+    if after.nodes >= before.nodes && after.zones.unwrap_or(usize::MAX) >= before.zones.unwrap_or(0) {
+        return Ok(Vec::new());
+    }
+    Ok(safety::change_lines(&SurvivalChange { class: "STANDARD".to_owned(), before: Some(before), after }))
+}
+
+async fn add_on_its_node(
+    adder: Option<Arc<DriveAdder>>,
+    nodes: &NodeDirectory,
     request: AddDriveRequest,
 ) -> Result<AddedDrive> {
     if let Some(name) = &request.node {

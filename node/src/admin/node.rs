@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::node::{LeaderZone, Node, SetZoneRequest};
 use cairn_admin_api::format::safety;
+use cairn_core::FailureDomain;
 use cairn_placement::Layout;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::{Operation, Row as _};
@@ -22,6 +23,7 @@ pub(super) async fn set_zone(nodes: Arc<NodeDirectory>, request: SetZoneRequest)
         return Err(invalid(format_args!("zone: at most {ZONE_BYTES_MAX} bytes, without control characters")));
     }
     let (id, node) = nodes.find(&node).await?;
+    let all = nodes.list().await?;
     let view = nodes.client.read().await?;
     // Until the first bucket is created, STANDARD adapts to the zones.
     if !allow_lower_redundancy && ClusterRow::require(&view, &())?.buckets_created > 0 {
@@ -33,10 +35,24 @@ pub(super) async fn set_zone(nodes: Arc<NodeDirectory>, request: SetZoneRequest)
                 safety::change_lines(&change).join("; ")
             )));
         }
+        let voters = all.iter().filter(|other| other.is_voter);
+        let before = Vec::from_iter(voters.clone().map(|voter| voter.zone.as_str()));
+        let after = Vec::from_iter(voters.map(|voter| if voter.id == node.id { &zone } else { &voter.zone }.as_str()));
+        let is_for_zones = layout.profiles().any(|(_, row)| row.domain == Some(FailureDomain::Zone));
+        if is_for_zones && quorum_survives_a_zone(&before) && !quorum_survives_a_zone(&after) {
+            return Err(conflict(format_args!(
+                "the voters in zone {zone} would be needed for a quorum, so nothing was changed. To proceed, use --yes"
+            )));
+        }
     }
     drop(view);
     commit(&nodes.client, vec![Operation::SetZone(id, zone.clone())]).await?;
     Ok(Node { zone, ..node })
+}
+
+/// `zones` has the zone of each voter.
+fn quorum_survives_a_zone(zones: &[&str]) -> bool {
+    zones.iter().all(|lost| zones.iter().filter(|zone| *zone != lost).count() > zones.len() / 2)
 }
 
 pub(super) async fn set_leader_zone(nodes: Arc<NodeDirectory>, request: LeaderZone) -> Result<LeaderZone> {

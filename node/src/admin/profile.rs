@@ -21,7 +21,7 @@ use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
-use cairn_state_machine::rows::profile::{INSTANT_ACCESS_CLASSES, ProfileId, ProfileRow};
+use cairn_state_machine::rows::profile::{INSTANT_ACCESS_CLASSES, ProfileId, ProfileLedgerRow, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row};
 
@@ -59,12 +59,19 @@ pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<Profil
     let proposed = standard::recommend(&layout, &standard::of_standard(&layout, space.clone()));
     let mut usage = classes::usage(&view, &service.drives)?;
     service.add_capacity(&mut usage, &space)?;
-    let profiles = all.iter().map(|(_, ProfileRow { class, geometry, .. })| Profile {
-        class: class.clone(),
-        geometry: geometry.to_string(),
-        survives: geometry.tolerance(),
-        overhead: geometry.positions() as f64 / geometry.k() as f64,
-        usage: usage.remove(class).unwrap_or_default(),
+    let profiles = all.iter().map(|(id, ProfileRow { class, geometry, .. })| {
+        let shape = layout.shape(layout.expected_drives_of(*id));
+        let written = match shape.fit_or_lower(layout.scheme(*id)) {
+            Some(narrowed) if shape.nodes() > 1 => narrowed.geometry,
+            _ => *geometry,
+        };
+        Profile {
+            class: class.clone(),
+            geometry: geometry.to_string(),
+            survives: geometry.tolerance(),
+            overhead: written.positions() as f64 / written.k() as f64,
+            usage: usage.remove(class).unwrap_or_default(),
+        }
     });
     let remote = query::storage_classes(&view)?.into_iter().filter(|(_, row)| row.is_remote());
     Ok(Profiles {
@@ -150,6 +157,9 @@ impl PlannedProfile {
                 "{geometry} has the failure domain {inferred} until the upgrade is finalized: see `cairn upgrade status`"
             )));
         }
+        if before.is_some() {
+            require_protection_of_data(view, &current, id, class, domain)?;
+        }
         let layout = current.with_profile(id, ProfileRow { domain: Some(domain), ..row });
         let scheme = layout.scheme(id);
         if domain > FailureDomain::Drive && layout.shape(layout.expected_drives_of(id)).fit(scheme).is_none() {
@@ -163,6 +173,35 @@ impl PlannedProfile {
             SurvivalChange { class: class.clone(), before: survived_before, after: survival::of(&layout, id) };
         Ok(Self { id, before, layout, survival })
     }
+}
+
+/// Refuses to lower the failure domain of a profile that is in use below that of STANDARD, unless the drives cannot provide it. Its
+/// data may be locked, or shared with objects of other profiles. Only `cairn profile apply` considers both.
+fn require_protection_of_data(
+    view: &View,
+    layout: &Layout,
+    id: ProfileId,
+    class: &str,
+    domain: FailureDomain,
+) -> Result<()> {
+    let current = layout.scheme(id);
+    let required = current.domain.min(layout.scheme(ProfileId::STANDARD).domain);
+    let is_attainable = layout.shape(layout.expected_drives_of(id)).fit(current).is_some();
+    if id == ProfileId::STANDARD || domain >= required || !is_attainable {
+        return Ok(());
+    }
+    let mut is_in_use = ProfileLedgerRow::get(view, &id)?.is_none_or(|ledger| ledger.bytes > 0);
+    BucketConfigRow::scan(view, &[Table::BucketConfig as u8], |_, row| {
+        is_in_use |= matches!(row.config, BucketConfig::Profile(assigned) if assigned.profile == id);
+        if is_in_use { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    if !is_in_use {
+        return Ok(());
+    }
+    Err(conflict(format_args!(
+        "{class} is in use, and its data may be locked or shared with other buckets, so it must still survive the loss of a \
+         {required}. Use --survives {required}, or add another profile and apply it to the buckets that need less protection"
+    )))
 }
 
 fn stores_domains(view: &View) -> Result<bool> {

@@ -7,7 +7,7 @@
 //! A drive that cannot be opened is represented by a placeholder that returns the error. Its chunks may be intact, so
 //! it is not declared lost; reads use the other drives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +80,8 @@ pub struct LocalDrives {
     disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
     mounts: Mutex<BTreeMap<DriveId, MountReport>>,
     failed_since: FailureTimes,
+    /// The drives that the log needs, and could not add.
+    left_out_of_log: Mutex<BTreeSet<DriveId>>,
     faults: Arc<FaultRecord>,
     /// Set when the monitors start.
     idle: Mutex<IdleTracker>,
@@ -186,6 +188,7 @@ impl LocalDrives {
             disks: Mutex::default(),
             mounts: Mutex::default(),
             failed_since: Arc::default(),
+            left_out_of_log: Mutex::default(),
             faults: env.faults.clone(),
             idle: Mutex::default(),
             node: locked.node(),
@@ -237,6 +240,12 @@ impl LocalDrives {
         }
         let disks = self.disks.lock().clone();
         let mut log = metadata.map(|node| LogReport::new(node, &faults));
+        // The log itself knows only the failures of its current drives. A drive with a fault is reported already.
+        if let Some(log) = &mut log {
+            for &drive in self.left_out_of_log.lock().iter().filter(|drive| !faults.contains_key(drive)) {
+                log.excluded.entry(drive).or_insert_with(|| "it could not be written there".to_owned());
+            }
+        }
         // The log moves off a detached drive before the runs do. Until the runs have moved too, report them as having deleted
         // files, because a restart would lose their copies on that drive.
         if let Some((log, location)) = log.as_mut().zip(self.metadata.location())
@@ -266,6 +275,10 @@ impl LocalDrives {
             faults,
             errors: self.faults.errors(),
         }
+    }
+
+    pub(super) fn set_left_out_of_log(&self, drives: BTreeSet<DriveId>) {
+        *self.left_out_of_log.lock() = drives;
     }
 
     /// The problem of a standalone server's witness.

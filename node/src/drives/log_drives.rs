@@ -62,6 +62,8 @@ struct ReconcileState {
     metadata_drives_needed: Option<usize>,
     /// The metadata drives that are too small for durable copies of the metadata, and the size that each would need.
     too_small: BTreeMap<DriveId, u64>,
+    /// The data drives of a cluster node that the log lacks for its copies, and could not add.
+    left_out: BTreeSet<DriveId>,
 }
 
 #[derive(Debug)]
@@ -288,6 +290,7 @@ impl LogDrives {
         }
         let available = available.iter().map(LogLocation::log_drive).collect();
         let changed = self.log.reconfigure(Reconfiguration { available, leaving, copies_wanted: copies }).await;
+        progress.left_out = if uses_metadata_drives { BTreeSet::new() } else { self.left_out(&data, copies) };
         match &changed {
             Err(ReconfigureError::Drive(failure)) => {
                 self.metadata_drives.fail(failure.drive, &failure.source);
@@ -307,6 +310,15 @@ impl LogDrives {
             self.mark(progress, uses_metadata_drives || was_used).await?;
         }
         Ok(())
+    }
+
+    /// The `wanted` drives that the log of a cluster node does not use, although it has fewer than `copies`.
+    fn left_out(&self, wanted: &[LogLocation], copies: u8) -> BTreeSet<DriveId> {
+        let epoch = self.log.stats().epoch;
+        if self.is_standalone() || epoch.quorum.copies >= copies {
+            return BTreeSet::new();
+        }
+        wanted.iter().map(|drive| drive.id).filter(|&drive| !epoch.quorum.contains(drive)).collect()
     }
 
     /// Marks metadata drives that are gone or hung as failed. Returns whether the others hold durable copies of runs.
@@ -516,6 +528,7 @@ impl LogDrives {
                     self.release_unused(&local_drives).await
                 } => result,
             };
+            local_drives.set_left_out_of_log(self.progress.lock().await.left_out.clone());
             match result {
                 Ok(()) => last_error.clear(),
                 Err(error) => {

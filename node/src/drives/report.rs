@@ -21,7 +21,7 @@ pub(super) const UNKNOWN_DISK: &str = "unknown";
 const SERVER_PREFIX: &str = "server:";
 
 /// Several election timeouts, so that one slow sync does not change the verdict.
-const VOTER_SILENCE_MAX: Duration = Duration::from_secs(10);
+pub(crate) const VOTER_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct StorageReport {
@@ -83,6 +83,11 @@ pub struct LogReport {
     #[n(8)]
     #[cbor(default)]
     pub is_leader: bool,
+    /// Whether a write to this log has waited for so long that the node cannot count as a voter. The leader does not notice that,
+    /// because the node still answers its heartbeats.
+    #[n(9)]
+    #[cbor(default)]
+    pub is_stalled: bool,
 }
 
 impl LogReport {
@@ -113,6 +118,7 @@ impl LogReport {
             run_copies: node.run_copies_below(quorum.copies),
             silent_voters: silent.map(|it| it.node).collect(),
             is_leader,
+            is_stalled: log.unacknowledged_for >= VOTER_SILENCE_MAX,
         }
     }
 }

@@ -19,7 +19,7 @@ use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::{ClusterStatus, Fullness};
 use cairn_admin_api::format::{counted, counted_phrase, jobs};
 use cairn_cluster::Liveness;
-use cairn_core::{DriveId, Drives, Geometry, NodeId};
+use cairn_core::{DriveId, Geometry, NodeId};
 use cairn_metadata::{View, query};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::row::{Row, Table};
@@ -32,6 +32,7 @@ use futures::future::join_all;
 use super::StatusService;
 use crate::api_error::Result;
 use crate::drives::names::Names;
+use crate::drives::report::VOTER_SILENCE_MAX;
 use crate::peers::view::ClusterView;
 use crate::peers::{links, node_info};
 
@@ -55,7 +56,7 @@ pub async fn check(service: Arc<StatusService>, request: CanStopRequest) -> Resu
         return Ok(verdict(vec!["it is the only node: nothing is served while it is stopped".to_owned()]));
     };
     let id = super::nodes::id_of(node)?;
-    let present = ready_nodes(cluster, &service.drives, &status.nodes, id).await;
+    let present = ready_nodes(&service, cluster, &status.nodes, id).await;
     let ready: BTreeSet<NodeId> = present.keys().copied().collect();
     let silent = silent_voters(&service, cluster, &status.nodes).await;
     let mut reasons = voters(&status.nodes, &ready, silent.as_ref(), node);
@@ -121,19 +122,22 @@ fn next_steps(status: &ClusterStatus) -> Vec<String> {
     steps
 }
 
-/// The other nodes that report being ready. A node that has just started is not ready until it has caught up.
-async fn ready_nodes(cluster: &ClusterView, drives: &Drives, nodes: &[Node], stopping: NodeId) -> ReadyNodes {
+/// The other nodes that report being ready. A node that has just started is not ready until it has caught up. A node
+/// whose log hangs does not count.
+async fn ready_nodes(service: &StatusService, cluster: &ClusterView, nodes: &[Node], stopping: NodeId) -> ReadyNodes {
     let members = cluster.members.borrow().clone();
     let others = nodes.iter().filter_map(|node| node.id.parse::<NodeId>().ok()).filter(|node| *node != stopping);
     let probes = others.map(async |node| {
         if node == cluster.local.node {
-            return Some((node, Some(drives.writable())));
+            let is_stalled = service.client.log_wait() >= VOTER_SILENCE_MAX;
+            return (!is_stalled).then(|| (node, Some(service.drives.writable())));
         }
         if members.liveness(node) != Liveness::Alive {
             return None;
         }
         let info = node_info::request(&cluster.pool, node).await.ok()?;
-        info.ready.then_some((node, info.writable_drives))
+        let is_stalled = info.storage.and_then(|report| report.log).is_some_and(|log| log.is_stalled);
+        (info.ready && !is_stalled).then_some((node, info.writable_drives))
     });
     join_all(probes).await.into_iter().flatten().collect()
 }
@@ -199,7 +203,7 @@ fn voters(nodes: &[Node], ready: &BTreeSet<NodeId>, silent: Option<&BTreeSet<Nod
     let down: Vec<&str> =
         nodes.iter().filter(|node| node.id != stopping.id && !is_ready(&node)).map(Node::name).collect();
     let down_note =
-        if down.is_empty() { String::new() } else { format!("; down or still starting: {}", down.join(", ")) };
+        if down.is_empty() { String::new() } else { format!("; down, still starting or hung: {}", down.join(", ")) };
     vec![format!(
         "{left} of {} would be left, and a quorum needs {majority}{down_note}",
         counted(voters.len(), "voter")

@@ -19,8 +19,10 @@ use cairn_repair::execute::profile_change;
 use cairn_repair::margins::{Conditions, Damage};
 use cairn_repair::scan::damage::fingerprints;
 use cairn_repair::status::HealingReport;
+use cairn_state_machine::batch::RELEASE_0_5_VERSION;
 use cairn_state_machine::rows::alert::AlertSettingsRow;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::topology::DriveRow;
 use cairn_state_machine::{Row, RowError, RowSource};
@@ -171,6 +173,7 @@ impl StatusService {
             status: &status,
             margins,
             profiles: profile_facts(&Layout::read(&view)?),
+            stores_domains: ClusterRow::version(&view)? >= RELEASE_0_5_VERSION,
             profile_changes: profile_changes(&view)?,
             reports,
             disks: conditions.disks,

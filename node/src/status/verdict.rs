@@ -41,6 +41,8 @@ pub(super) struct Observations<'a> {
     /// How many further failures the stripes survive, given those in `status`. `None` if they have not been counted yet.
     pub margins: Option<Margins>,
     pub profiles: BTreeMap<ProfileId, ProfileFacts>,
+    /// False until an upgrade from release 0.4.0 is finalized.
+    pub stores_domains: bool,
     /// The buckets whose data is being moved to another profile.
     pub profile_changes: Vec<(String, ProfileId)>,
     /// The report of each node that responds, by node id.
@@ -185,9 +187,13 @@ impl Observations<'_> {
         self.margins.iter().flatten().map(|(&(profile, geometry), &margin)| (profile, geometry, margin))
     }
 
-    /// Whether the node is a voter that acknowledges no entries. Only the current Raft leader's report is used, because a former
-    /// leader whose log hangs may not know that it was replaced.
+    /// Whether the node is a voter that acknowledges no entries, by its own report or that of the current Raft leader. A former
+    /// leader whose log hangs may not know that it was replaced, so its view of the others is not used.
     fn is_silent_voter(&self, node: &Node) -> bool {
+        let own_log = self.reports.get(&node.id).and_then(|report| report.log.as_ref());
+        if node.is_voter && self.status.metadata.voters > 1 && own_log.is_some_and(|log| log.is_stalled) {
+            return true;
+        }
         let leader = self.status.nodes.iter().find(|node| node.is_leader);
         let log = leader.and_then(|leader| self.reports.get(&leader.id)?.log.as_ref());
         log.is_some_and(|log| log.silent_voters.iter().any(|voter| voter.to_string() == node.id))
@@ -322,7 +328,9 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
             findings.add_with_remedy(FindingKind::NodeDown, Degraded, message, "Start it with its previous roles.");
         } else if seen.is_silent_voter(node) && !links::is_affected(seen, &node.id) {
             let message = format!("node {name} is running, but acknowledges no log entries");
-            let remedy = format!("Check whether a disk of node {name} hangs (`dmesg`), and then restart that node.");
+            let remedy = format!(
+                "Check whether a disk of node {name} hangs (`dmesg`). If one does, disconnect or unmount it. Then restart that node."
+            );
             findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
         } else if !seen.reports.contains_key(&node.id) {
             let message = format!("node {name} has not reported its disks and its log");

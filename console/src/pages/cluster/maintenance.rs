@@ -145,7 +145,7 @@ fn rebalance_plan(plan: &RebalancePlan) -> Markup {
         }
     };
     html! {
-        p { "A rebalance spreads the data over all drives. Clients have priority, and redundancy is not reduced." }
+        p { "A rebalance spreads the data over all drives. Clients have priority, and all data keeps the protection of its profile." }
         @if plan.next.is_some() {
             (ui::notice(Tone::Warning, html! {
                 "This plan covers only the first " (ui::number(plan.chunks)) " chunks, so more data may move. "

@@ -1,13 +1,11 @@
 //! The part of the verdict about nodes and zones: whether the profiles survive one, and whether the data does what they say.
 
 use cairn_admin_api::api::repair::RepairJobKind;
-use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{Degraded, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyMargin};
 use cairn_admin_api::format::advice::{ADD_DRIVE, add_to_fullest_node};
 use cairn_admin_api::format::{bytes, capacity, jobs};
-use cairn_core::{FailureDomain, Scheme};
-use cairn_state_machine::batch::RELEASE_0_5_VERSION;
+use cairn_core::{FailureDomain, Geometry, Scheme};
 use cairn_state_machine::rows::profile::ProfileId;
 
 use super::{Findings, Observations, ProfileFacts};
@@ -20,7 +18,7 @@ pub(super) fn check_data(seen: &Observations<'_>, findings: &mut Findings) {
         if domain == FailureDomain::Drive {
             continue;
         }
-        let mut is_exposed = false;
+        let mut exposed = Vec::new();
         let mut is_counted = true;
         for (_, geometry, margin) in seen.stripes().filter(|(of, ..)| of == id) {
             let survived = match domain {
@@ -29,13 +27,16 @@ pub(super) fn check_data(seen: &Observations<'_>, findings: &mut Findings) {
                 _ => margin.nodes,
             };
             // Stripes that lack chunks have findings of their own.
-            is_exposed |= survived == Some(0) && margin.drives == geometry.tolerance() as i32;
+            if survived == Some(0) && margin.drives == geometry.tolerance() as i32 {
+                exposed.push(geometry);
+            }
             is_counted &= survived.is_some();
         }
         let lacks_domains = seen.profiles_in_use().contains(id) && profile.shape.fit(profile.scheme).is_none();
-        if is_exposed || lacks_domains {
+        if !exposed.is_empty() || lacks_domains {
             let message = format!("some {} data does not survive the loss of a {domain}", profile.class);
-            let remedy = Some(remedy(seen.status, profile));
+            let strongest = exposed.into_iter().max_by_key(|geometry| geometry.tolerance());
+            let remedy = Some(remedy(seen, profile, strongest));
             let finding = SafetyFinding::new(FindingKind::TooFewNodes, Degraded, message);
             findings.0.push(SafetyFinding { remedy, is_effect: true, ..finding });
         } else if !is_counted {
@@ -57,8 +58,11 @@ fn apply_command(class: &str) -> String {
     format!("`cairn profile apply BUCKET {class}` (BUCKET is each one in `cairn bucket ls` that uses {class})")
 }
 
-/// What makes the exposed stripes of a profile survive their failure domain. The obstacles come first.
-fn remedy(status: &ClusterStatus, ProfileFacts { class, scheme, shape }: &ProfileFacts) -> String {
+/// What makes the exposed stripes of a profile survive their failure domain. The obstacles come first. `strongest` is the
+/// geometry with the most parity among those stripes.
+fn remedy(seen: &Observations<'_>, profile: &ProfileFacts, strongest: Option<Geometry>) -> String {
+    let ProfileFacts { class, scheme, shape } = profile;
+    let status = seen.status;
     let exposed = &status.data.exposed;
     let domain = scheme.domain;
     if shape.fit(*scheme).is_none() {
@@ -80,7 +84,17 @@ fn remedy(status: &ClusterStatus, ProfileFacts { class, scheme, shape }: &Profil
         return "Repair spreads the data after `cairn repair resume`.".to_owned();
     }
     if exposed.classes_needing_consent.contains(class) {
-        let start = if status.upgrade.version < RELEASE_0_5_VERSION { apply } else { command(class, *scheme) };
+        let start = if seen.stores_domains {
+            command(class, *scheme)
+        } else if let Some(geometry) = strongest
+            && geometry.tolerance() > scheme.geometry.tolerance()
+            && let Some(same_parity) = shape.surviving_a_node(geometry)
+        {
+            // With less parity, `profile apply` would leave the data that several objects share.
+            format!("{}, and then {apply}", command(class, same_parity))
+        } else {
+            apply
+        };
         return format!(
             "The data must be re-encoded into narrower stripes, which take more space. Start that with {start}."
         );
@@ -120,7 +134,7 @@ pub(super) fn check_profiles(seen: &Observations<'_>, metadata: SafetyMargin, fi
                     scheme.geometry
                 );
                 let remedy = match shape.surviving_a_node(scheme.geometry) {
-                    Some(better) if better.geometry != scheme.geometry && seen.status.upgrade.version < RELEASE_0_5_VERSION => {
+                    Some(better) if better.geometry != scheme.geometry && !seen.stores_domains => {
                         format!("Run {}, and then {}.", command(class, better), apply_command(class))
                     }
                     Some(better) => format!("Run {}.", command(class, better)),

@@ -29,6 +29,7 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
         status: &status,
         margins: stripes("4+2", 2, 1),
         profiles: standard("4+2", FailureDomain::Node, &[2, 2, 2]),
+        stores_domains: true,
         profile_changes: Vec::new(),
         reports,
         disks: BTreeMap::new(),
@@ -340,12 +341,16 @@ fn exposed_data_is_reported_with_what_it_waits_for() {
     assert!(next(|_| {}).contains("after its next scan"));
     assert!(next(|status| status.repair.paused = true).contains("cairn repair resume"));
     assert!(next(|status| status.data.exposed.bytes_without_room = 3 << 30).contains("3.0 GiB"));
-    for (version, command) in [(13, "profile apply BUCKET STANDARD"), (14, "set-default 4+2 --survives node")] {
-        let needs_consent = |status: &mut ClusterStatus| {
-            status.upgrade.version = version;
-            status.data.exposed.classes_needing_consent = vec!["STANDARD".into()];
-        };
-        assert!(problems_of(needs_consent, expose)[0].next.contains(command), "{version}");
+    for (stores_domains, command) in
+        [(false, "profile apply BUCKET STANDARD"), (true, "set-default 4+2 --survives node")]
+    {
+        let needs_consent =
+            |status: &mut ClusterStatus| status.data.exposed.classes_needing_consent = vec!["STANDARD".into()];
+        let problems = problems_of(needs_consent, |seen| {
+            expose(seen);
+            seen.stores_domains = stores_domains;
+        });
+        assert!(problems[0].next.contains(command), "{}", problems[0].next);
     }
 }
 
@@ -383,6 +388,30 @@ fn full_drives_do_not_count_for_uploads_without_a_node() {
 fn level_is_unknown_during_an_election() {
     assert_eq!(verdict(|status| status.metadata.leader = None, |_| {}).level, Unknown);
     assert_eq!(verdict(|_| {}, |seen| log(seen, "0").is_leader = false).level, Unknown);
+}
+
+#[test]
+fn follower_whose_log_hangs_is_not_counted() {
+    let found = verdict(|_| {}, |seen| log(seen, "2").is_stalled = true);
+    assert_eq!((found.metadata.nodes, found.needs_attention), (Some(0), true));
+}
+
+#[test]
+fn advice_for_exposed_data_keeps_its_parity_until_the_upgrade_is_finalized() {
+    let remedy = |stores_domains: bool| {
+        let found = verdict(
+            |status| status.data.exposed.classes_needing_consent = vec!["STANDARD".to_owned()],
+            |seen| {
+                let margin = Margin { drives: 3, disks: Some(1), nodes: Some(0), zones: Some(0) };
+                seen.margins = Some([((ProfileId::STANDARD, "6+3".parse().unwrap()), margin)].into());
+                seen.profiles = standard("4+2", FailureDomain::Node, &[4, 4, 1, 1]);
+                seen.stores_domains = stores_domains;
+            },
+        );
+        found.findings.into_iter().find(|finding| finding.kind == FindingKind::TooFewNodes).unwrap().remedy.unwrap()
+    };
+    assert!(remedy(false).contains("set-default 5+3") && remedy(false).contains("profile apply"), "{}", remedy(false));
+    assert!(remedy(true).contains("set-default 4+2") && !remedy(true).contains("profile apply"), "{}", remedy(true));
 }
 
 #[test]
