@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::repair::{RepairJob, RepairJobKind};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_core::units::MIB;
 use cairn_harness::disks::{in_mount_namespace, mount};
@@ -265,6 +266,79 @@ fn drain_that_leaves_two_nodes_lowers_the_failure_domain_with_consent() {
 }
 
 #[test]
+fn plan_of_a_drain_counts_the_stripes_that_must_be_narrowed() {
+    if !long_or_selected() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut site = Site::form(Testbed::new(CAIRN, home.path()), &[2, 3, 3]);
+    site.testbed.run_ok("one", "cairn profile set-default 4+2 --yes");
+    (0..6).for_each(|_| drop(site.upload().ok()));
+    let status = site.wait_until_healthy();
+    let mut drain_on_node_with = |drives: usize| {
+        let node = status.nodes.iter().find(|node| node.drives == drives).unwrap();
+        let drive = status.drives.iter().find(|drive| drive.node == node.id).unwrap();
+        site.testbed.run_ok("one", &format!("cairn drive drain {} --yes --wait", drive.id))
+    };
+    // A node of three drives can still hold two chunks of each stripe, and a node of two cannot.
+    let copying = drain_on_node_with(3);
+    assert!(!copying.contains("must be re-encoded"), "{copying}");
+    let narrowing = drain_on_node_with(2);
+    assert!(narrowing.contains("6 stripes must be re-encoded"), "{narrowing}");
+    site.read_without_each_node();
+}
+
+#[test]
+fn status_says_that_uploads_are_refused_while_too_few_drives_are_up() {
+    if !long_or_selected() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut site = Site::form(Testbed::new(CAIRN, home.path()).with_grace(3600), &[1, 1, 0]);
+    drop(site.upload().ok());
+    let healthy = site.testbed.run_ok("one", "cairn status");
+    assert!(!healthy.to_lowercase().contains("uploads are refused"), "{healthy}");
+    site.testbed.kill("two");
+    site.wait_until("one", "the node is down", |status| {
+        status.problems().iter().any(|it| it.name == "node-down" && it.message.contains("uploads are refused"))
+    });
+    let (text, _) = site.testbed.run("one", "cairn status");
+    assert!(text.contains("UPLOADS ARE REFUSED"), "{text}");
+    assert!(!site.upload().is_success());
+}
+
+#[test]
+fn profile_in_use_keeps_the_failure_domain_of_standard() {
+    if !long_or_selected() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut site = Site::form(Testbed::new(CAIRN, home.path()), &[2, 2, 2]);
+    site.testbed.run_ok("one", "cairn profile add OTHER 2+2 --survives node");
+    site.testbed.run_ok("one", "cairn profile add OTHER 2+2 --survives drive --yes");
+    site.testbed.run_ok("one", "cairn profile add OTHER 2+2 --survives node --yes");
+    site.testbed.run_ok("one", &format!("cairn profile apply {BUCKET} OTHER --yes"));
+    for lowering in ["2+2 --survives drive", "5+1"] {
+        let refusal = site.testbed.run_ok("one", &format!("! cairn profile add OTHER {lowering} --yes 2>&1"));
+        assert!(refusal.contains("OTHER is in use"), "{refusal}");
+    }
+    site.testbed.run_ok("one", "cairn profile add OTHER 6+2 --survives node --yes");
+}
+
+#[test]
+fn adding_a_drive_says_when_new_stripes_survive_fewer_nodes() {
+    if !long_or_selected() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut site = Site::form(Testbed::new(CAIRN, home.path()), &[1, 1, 1, 1]);
+    site.testbed.run_ok("one", "cairn profile set-default 2+2 --yes && mkdir /srv/disk-2");
+    let added = site.testbed.run_ok("one", "cairn drive add /srv/disk-2");
+    assert!(added.contains("before, STANDARD is written as 2+2, and survives the loss of any 2 nodes"), "{added}");
+    assert!(added.contains("afterwards, STANDARD is written as 2+2, and survives the loss of any 1 node"), "{added}");
+}
+
+#[test]
 fn change_of_zone_that_narrows_the_stripes_needs_confirmation() {
     if !long_or_selected() {
         return;
@@ -279,6 +353,29 @@ fn change_of_zone_that_narrows_the_stripes_needs_confirmation() {
     assert!(refusal.contains("afterwards, STANDARD is written as 2+2"), "{refusal}");
     site.testbed.run_ok("one", "cairn zone set 10.0.0.3:7000 b --yes");
     assert!(site.testbed.run_ok("one", "cairn profile ls").contains("4+2, written as 2+2"));
+}
+
+#[test]
+fn change_that_leaves_two_zones_needs_confirmation_and_only_copies() {
+    if !long_or_selected() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut site = Site::form(Testbed::new(CAIRN, home.path()), &[2, 2, 2, 2]);
+    for (number, zone) in [(1, "a"), (2, "b"), (3, "c"), (4, "c")] {
+        site.testbed.run_ok("one", &format!("cairn zone set 10.0.0.{number}:7000 {zone}"));
+    }
+    site.testbed.run_ok("one", "cairn profile set-default 2+2 --survives zone --yes");
+    (0..6).for_each(|_| drop(site.upload().ok()));
+    let refusal = site.testbed.run_ok("one", "! cairn zone set 10.0.0.2:7000 c 2>&1");
+    assert!(refusal.contains("fewer or smaller zones"), "{refusal}");
+    site.testbed.run_ok("one", "cairn zone set 10.0.0.2:7000 c --yes");
+    let status = site.wait_until("one", "the data survives a zone", |status| {
+        let moved = status.repair.jobs.iter().filter(|job| job.chunks_done > 0);
+        moved.count() > 0 && status.verdict().data.zones == Some(1)
+    });
+    let is_reencoding = |job: &RepairJob| job.kind == RepairJobKind::Recode && job.chunks_done > 0;
+    assert!(!status.repair.jobs.iter().any(is_reencoding), "{:?}", status.repair.jobs);
 }
 
 /// `nodes` has the number of drives of each node, and their size in MiB.
@@ -325,12 +422,13 @@ fn unequal_clusters_store_what_the_status_offers_and_survive_any_node() {
     let name = "failure_domains::unequal_clusters_store_what_the_status_offers_and_survive_any_node";
     in_mount_namespace(name, |home| {
         // A drive can refuse chunks with up to 16 MiB left, which must be small against its size.
-        let shapes: [&[(usize, u64)]; 5] = [
+        let shapes: [&[(usize, u64)]; 6] = [
             &[(6, 520), (6, 520), (6, 400)],
             &[(4, 400), (4, 400), (2, 400)],
             &[(3, 400), (2, 400), (1, 400)],
             &[(6, 400), (2, 400), (2, 400), (2, 400)],
             &[(0, 0), (2, 800), (2, 400)],
+            &[(4, 400), (1, 400), (1, 400), (1, 400)],
         ];
         for (number, nodes) in shapes.into_iter().enumerate() {
             fill(&home.join(number.to_string()), nodes);

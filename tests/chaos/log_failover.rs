@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use cairn_harness::Testbed;
+use cairn_harness::disks::in_mount_namespace;
 use serde_json::Value;
 
 use crate::recover::{body, s3, wait_for};
@@ -116,4 +118,29 @@ async fn status_names_a_voter_whose_witness_cannot_be_written() {
     let obstacle = witness(&testbed.path("two", "/etc/cairn")).with_extension("json.new").join("obstacle");
     wait_for("the witness is obstructed", || fs::create_dir_all(&obstacle).is_ok());
     testbed.run_until_ok("two", "cairn status | grep 'on node 10.0.0.2:7000, the loss of 1 drive would end'");
+}
+
+#[test]
+fn status_names_a_drive_that_takes_chunks_but_not_the_log() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    in_mount_namespace("log_failover::status_names_a_drive_that_takes_chunks_but_not_the_log", |home| {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let mut testbed = runtime.block_on(cluster_with_an_object(home));
+        wait_for_copies(&mut testbed, [2, 2, 2]);
+        testbed.kill("one");
+        let log = testbed.path("one", "/srv/disk-1/log");
+        assert!(Command::new("mount").args(["-t", "tmpfs", "-o", "ro", "tmpfs"]).arg(&log).status().unwrap().success());
+        testbed.start("one");
+        wait_for_copies(&mut testbed, [1, 2, 2]);
+        testbed.run_until_ok("two", "cairn status | grep 'of node 10.0.0.1:7000 does not use .*disk-1'");
+
+        // Follow the advice.
+        testbed.stop("one");
+        assert!(Command::new("umount").arg(&log).status().unwrap().success());
+        testbed.start("one");
+        wait_for_copies(&mut testbed, [2, 2, 2]);
+        testbed.run_until_ok("two", "cairn status");
+    });
 }
