@@ -423,12 +423,12 @@ fn unequal_clusters_store_what_the_status_offers_and_survive_any_node() {
     in_mount_namespace(name, |home| {
         // A drive can refuse chunks with up to 16 MiB left, which must be small against its size.
         let shapes: [&[(usize, u64)]; 6] = [
+            &[(4, 400), (1, 400), (1, 400), (1, 400)],
             &[(6, 520), (6, 520), (6, 400)],
             &[(4, 400), (4, 400), (2, 400)],
             &[(3, 400), (2, 400), (1, 400)],
             &[(6, 400), (2, 400), (2, 400), (2, 400)],
             &[(0, 0), (2, 800), (2, 400)],
-            &[(4, 400), (1, 400), (1, 400), (1, 400)],
         ];
         for (number, nodes) in shapes.into_iter().enumerate() {
             fill(&home.join(number.to_string()), nodes);
